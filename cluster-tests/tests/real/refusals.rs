@@ -109,6 +109,24 @@ async fn due_refusal_moves_with_its_session() {
     assert_eq!(reader.count(&cluster.url("c"), 1).await.unwrap(), 1, "a session that has only read");
 }
 
+/// The other nodes can't tell a frozen owner from one that is cut off, and serves the session's first write.
+#[tokio::test]
+async fn unused_session_is_refused_only_after_its_owner_fell_silent() {
+    let mut cluster = Plan::nodes(5).routes(&[stdio_route().await]).start().await.unwrap();
+    let (of_killed, of_frozen) =
+        (open_owned_by(&cluster, "a", "/mcp").await, open_owned_by(&cluster, "b", "/mcp").await);
+    let url = cluster.url("c");
+
+    cluster.kill("a").await.unwrap();
+    list_tools(&of_killed, &url).await;
+    assert_eq!(of_killed.count(&url, 1).await.unwrap(), 1);
+
+    cluster.freeze("b").unwrap();
+    list_tools(&of_frozen, &url).await;
+    Refusal::StateLost.assert(&count(&of_frozen, &url, 1).await);
+    assert_eq!(of_frozen.count(&url, 2).await.unwrap(), 1);
+}
+
 #[tokio::test]
 async fn nothing_is_refused_where_nothing_is_lost() {
     let mut server = Upstream::fixture().await.unwrap();

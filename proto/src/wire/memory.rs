@@ -88,4 +88,12 @@ impl Record {
     pub fn set_used(&mut self) {
         self.fields.remove(Field::UnusedInEpoch);
     }
+
+    /// Removes every statement that the session has nothing to lose, from a copy that may lack its owner's last changes.
+    pub fn assume_used(&mut self) {
+        self.set_used();
+        if self.memory_use().is_some_and(|used| !used.is_used()) {
+            self.fields.remove(Field::MemoryUse);
+        }
+    }
 }

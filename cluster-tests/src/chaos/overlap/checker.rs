@@ -75,7 +75,8 @@ fn check_outcome(history: &History, call: &Call) -> Option<Violation> {
         Outcome::Opened => None,
         Outcome::Result(snapshot) => (snapshot.call != call.number).then_some(Violation::WrongAnswer),
         Outcome::Wrong(_) => Some(Violation::WrongAnswer),
-        Outcome::Refused => (!follows_replacement(history, call)).then_some(Violation::NeedlessRefusal),
+        Outcome::Refused if follows_replacement(history, call) || is_use_in_doubt(history, call) => None,
+        Outcome::Refused => Some(Violation::NeedlessRefusal),
         _ if call.phase != Phase::Faults => Some(Violation::NotServed),
         Outcome::Unanswered => Some(Violation::Unanswered),
         Outcome::Failed { .. } => {
@@ -169,6 +170,20 @@ fn follows_replacement(history: &History, call: &Call) -> bool {
     let is_earlier =
         |restart: &Restart<'_>| *restart.state == call.state && restart.span.start <= call.span.end;
     call.phase == Phase::Restored || history.restarts().iter().any(is_earlier)
+}
+
+/// Returns whether a node has fallen silent before the client's first write. The node may have owned the session, and
+/// have served that write without the knowledge of the others.
+fn is_use_in_doubt(history: &History, call: &Call) -> bool {
+    let has_written_before = |silence: &Event| {
+        history.results().any(|(write, _)| {
+            let is_own = write.client == call.client && write.state == call.state;
+            is_own && write.action == Action::Write && write.span.end < silence.span.start
+        })
+    };
+    let mut silences =
+        history.events.iter().filter(|event| loses_node(event) && event.kind != EventKind::Kill);
+    silences.any(|silence| silence.span.start < call.span.end && !has_written_before(silence))
 }
 
 /// A call may fail if it met the loss of a node before the others could know, or entered through that node.

@@ -115,6 +115,19 @@ fn restart_needs_a_refusal_and_refusal_a_restart() {
 }
 
 #[test]
+fn silence_explains_a_refusal_only_before_the_first_write() {
+    let judge = |event| {
+        let mut history = two_writes(Outcome::Refused, &[event]);
+        history.journal.pop();
+        violations(&history)
+    };
+    assert_eq!(judge((Pause, "c", 5, 25)), []);
+    assert_eq!(judge((Pause, "c", 12, 25)), [NeedlessRefusal]);
+    assert_eq!(judge((Pause, "c", 5, 8)), [NeedlessRefusal]);
+    assert_eq!(judge((Kill, "c", 5, 5)), [NeedlessRefusal]);
+}
+
+#[test]
 fn refusal_may_overtake_only_a_call_that_is_held_up() {
     let judge = |events: &[_], refusal| {
         let mut history = two_writes(result(1, 2, &[0, 1]), events);

@@ -47,6 +47,14 @@ pub struct RemainingSessions {
     pub all: usize,
 }
 
+/// What the copies of an ended owner's records are worth.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::sessions) enum Copies {
+    Current,
+    /// The owner may have been cut off, and have served its own clients until its lease ended.
+    MayBeStale,
+}
+
 /// The progress of taking over sessions after verdicts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::sessions) enum TakeoverStep {
@@ -80,6 +88,8 @@ struct TableEntries {
     live: LiveSessions,
     /// Number of sessions taken over from each dead node, until it is reported.
     taken_over: HashMap<NodeRef, usize>,
+    /// The ended owners whose [`Copies`] may be stale, until their sessions are taken over.
+    silent_owners: BTreeSet<NodeRef>,
     /// The time and result of the last count of busy sessions.
     busy: (u64, usize),
     /// Sessions whose new calls wait for their handover.
@@ -98,6 +108,7 @@ impl SessionTable {
             records: RecordStore::new(me, LeaseRules::ALL),
             live: LiveSessions::with_counter(count.clone()),
             taken_over: HashMap::new(),
+            silent_owners: BTreeSet::new(),
             busy: (0, 0),
             awaited: BTreeSet::new(),
             handed_over_idle: HashMap::new(),

@@ -3,7 +3,7 @@
 use super::create::first_record;
 use super::deps::SessionDeps;
 use super::saving::StateSaver;
-use super::table::{RemainingSessions, TakeoverStep};
+use super::table::{Copies, RemainingSessions, TakeoverStep};
 use crate::backends::upstream_session::UpstreamSession;
 use crate::routed_request::RoutedRequest;
 use crate::timers::{BATCH_PAUSE, KEPT_CALL_POLL};
@@ -61,7 +61,10 @@ impl Takeover {
         }
 
         let record = match copies.conclude(owner.epoch, cluster.has_complete_view()) {
-            RecoveryResult::Record(record) => *record,
+            RecoveryResult::Record(mut record) => {
+                record.assume_used(); // the last owner's copy has not reached this node, so others may lack its changes too
+                *record
+            }
             RecoveryResult::Ended(why) => {
                 self.store_items(owner.node, owner.node, &[RecordUpdate::Ended { nonce: id.nonce, why }]);
                 return Err(Refusal::Gone(why));
@@ -142,7 +145,10 @@ impl Takeover {
     /// Records that a node has ended. Inherited sessions with a local copy are served on demand from now on;
     /// [`Self::catch_up`] takes over the rest.
     pub fn inherit(&self, ended: NodeRef, succession: &Succession) {
-        self.deps.table.inherit(ended, succession);
+        let cluster = &self.deps.cluster;
+        let may_be_cut_off = cluster.is_silent(ended) && !cluster.is_gone(ended);
+        let copies = if may_be_cut_off { Copies::MayBeStale } else { Copies::Current };
+        self.deps.table.inherit(ended, copies, succession);
     }
 
     /// Takes over all sessions that verdicts assign to this node, pausing for other users of the table. Reports the

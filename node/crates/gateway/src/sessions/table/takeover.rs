@@ -2,7 +2,7 @@
 //! immediately for a session that a request names.
 
 use super::live::{LiveSession, now_ms};
-use super::{SessionTable, TableEntries};
+use super::{Copies, SessionTable, TableEntries};
 use crate::backends::upstream_session::UpstreamSession;
 use crate::sessions::recovery_state::{RecoveryState, SleepCause};
 use crate::sessions::table::TakeoverStep;
@@ -14,6 +14,7 @@ use ringway_decisions::records::SessionHolding;
 use ringway_decisions::succession::Succession;
 use ringway_os::clock;
 use ringway_runtime::MutexExt;
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -49,14 +50,19 @@ impl SessionTable {
     }
 
     /// Records that a node has ended. [`Self::catch_up`] then takes over the inherited sessions.
-    pub(in crate::sessions) fn inherit(&self, ended: NodeRef, succession: &Succession) {
-        self.entries.locked().records.inherit(ended, succession);
+    pub(in crate::sessions) fn inherit(&self, ended: NodeRef, copies: Copies, succession: &Succession) {
+        let mut entries = self.entries.locked();
+        if copies == Copies::MayBeStale {
+            entries.silent_owners.insert(ended);
+        }
+        entries.records.inherit(ended, succession);
     }
 
     /// Takes over one batch of the sessions that verdicts assign to this node.
     pub(in crate::sessions) fn catch_up(&self, resolve: Resolve<'_>) -> TakeoverStep {
         let mut entries = self.entries.locked();
         if !entries.records.has_backlog() {
+            entries.silent_owners.clear();
             return TakeoverStep::Done;
         }
         self.changed.notify_one();
@@ -75,7 +81,12 @@ impl SessionTable {
 
     /// Takes a session over from its copy. The idle time restarts, since only the former owner knew of the last use.
     fn take_over(&self, entries: &mut TableEntries, from: NodeRef, record: &Record, resolve: Resolve<'_>) {
-        if self.insert_inherited(entries, record, SessionOrigin::Inherited, None, resolve) {
+        let mut record = Cow::Borrowed(record);
+        if entries.silent_owners.contains(&from) {
+            record.to_mut().assume_used();
+            entries.records.update(record.nonce, Record::assume_used, clock::now());
+        }
+        if self.insert_inherited(entries, &record, SessionOrigin::Inherited, None, resolve) {
             *entries.taken_over.entry(from).or_default() += 1;
         }
     }

@@ -6,7 +6,7 @@ use crate::sessions::http_sse::Outbox;
 use http_body_util::BodyExt;
 use hyper::header::HeaderValue;
 use proto::id::{Birth, Incarnation, RouteId, Tag};
-use proto::wire::{SessionState, Verdict};
+use proto::wire::{MemoryUse, SessionState, Verdict};
 use ringway_config::{Protocol, Upstream};
 use ringway_decisions::succession::Succession;
 use ringway_http::body::poll_body;
@@ -230,15 +230,44 @@ fn inherited_session_is_taken_over_once() {
 
     let mut succession = Succession::default();
     succession.insert(&Verdict { over: node(2), heirs: vec![node(1)] });
-    table.inherit(node(2), &succession);
+    table.inherit(node(2), Copies::Current, &succession);
     assert_eq!(catch_up(&table), 1);
     let first = table.acquire(nonce(1), false).expect("an owned session");
     assert_eq!(table.explain(nonce(1)).state, SessionState::Live { epoch: 2 });
-    table.inherit(node(2), &succession);
+    table.inherit(node(2), Copies::Current, &succession);
     assert_eq!(catch_up(&table), 0);
     table.insert_if_unknown(node(1), record(1, node(2)), route(Duration::MAX), None);
     let again = table.acquire(nonce(1), false).expect("an owned session");
     assert!(Arc::ptr_eq(&first.live, &again.live), "found twice");
+}
+
+#[test]
+fn session_of_a_silent_owner_counts_as_used() {
+    let process = MemoryUse { generation: 7, ..MemoryUse::default() };
+    for (copies, recorded, expected) in [
+        (Copies::Current, MemoryUse::default(), Some(MemoryUse::default())),
+        (Copies::MayBeStale, MemoryUse::default(), None),
+        (Copies::MayBeStale, process, Some(process)),
+    ] {
+        let table = SessionTable::new(node(1), &Arc::default(), &Arc::new(Metrics::new()));
+        let mut copy = record(1, node(2));
+        copy.set_unused();
+        copy.set_memory_use(recorded);
+        table.records(|records, now| {
+            records.store_item(node(2), node(1), &RecordUpdate::Live(copy.into()), now)
+        });
+
+        let mut succession = Succession::default();
+        succession.insert(&Verdict { over: node(2), heirs: vec![node(1)] });
+        table.inherit(node(2), copies, &succession);
+        assert_eq!(catch_up(&table), 1);
+
+        let record = table.record(nonce(1)).expect("an owned record");
+        let session = table.acquire(nonce(1), false).expect("an owned session");
+        assert_eq!(record.memory_use(), expected, "{copies:?}");
+        assert_eq!(record.is_unused(), copies == Copies::Current);
+        assert_eq!(session.live.is_unused.load(Ordering::Relaxed), copies == Copies::Current);
+    }
 }
 
 #[test]
@@ -280,7 +309,7 @@ fn inherited_session_is_served_on_first_request() {
     let mut succession = Succession::default();
     succession.insert(&Verdict { over: node(2), heirs: vec![node(1)] });
     assert_eq!(table.claim_holding(nonce(5), &resolve), SessionHolding::Unknown);
-    table.inherit(node(2), &succession);
+    table.inherit(node(2), Copies::Current, &succession);
     assert_eq!(table.claim_holding(nonce(5), &resolve), SessionHolding::Live);
     assert!(table.acquire(nonce(5), false).is_some());
     assert_eq!(count(&table), 1, "only the requested session is taken over");
@@ -418,7 +447,7 @@ fn route_stays_in_use_during_a_takeover() {
     };
 
     assert!(is_used(), "before the verdict arrives");
-    table.inherit(node(2), &succession);
+    table.inherit(node(2), Copies::Current, &succession);
     assert!(is_used(), "before the takeover");
     assert_eq!(catch_up(&table), 1);
     assert!(is_used());
