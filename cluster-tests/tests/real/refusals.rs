@@ -6,6 +6,8 @@ use cluster_tests::real::mcp::{self, call, result_text};
 use cluster_tests::real::system::kill;
 use cluster_tests::real::{Plan, Refusal, Route, Session, Upstream, upstream, wait_for};
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
 use super::prepare::open_owned_by;
 
@@ -76,6 +78,38 @@ async fn parallel_calls_are_all_refused() {
         }
         assert_eq!(session.count(&url, 5).await.unwrap(), 1, "{path}");
     }
+}
+
+#[tokio::test]
+async fn call_that_began_before_a_refusal_is_refused_too() {
+    let cluster =
+        Plan::nodes(2).config(format!("body_timeout = '5m'\n{}", stdio_route().await)).start().await.unwrap();
+    let url = cluster.url("a");
+    let session = open_owned_by(&cluster, "a", "/mcp").await;
+    assert_eq!(session.count(&url, 1).await.unwrap(), 1);
+    let pid = server_pid(&session, &url, "whoami").await;
+
+    // The other node asks for the body once it has the request's head.
+    let body = call(2, "count", json!({})).to_string();
+    let head = format!(
+        "POST /mcp HTTP/1.1\r\nhost: 127.0.0.1\r\nmcp-session-id: {}\r\ncontent-type: application/json\r\n\
+         accept: application/json, text/event-stream\r\nexpect: 100-continue\r\nconnection: close\r\n\
+         content-length: {}\r\n\r\n",
+        session.id,
+        body.len()
+    );
+    let mut held_up = TcpStream::connect(cluster.listen("b")).await.unwrap();
+    held_up.write_all(head.as_bytes()).await.unwrap();
+    held_up.read_u8().await.unwrap();
+
+    kill(pid);
+    session.wait_for_refusal(&url, "count", Refusal::StateLost).await;
+    assert_eq!(session.count(&url, 3).await.unwrap(), 1);
+    let mut response = String::new();
+    held_up.write_all(body.as_bytes()).await.unwrap();
+    held_up.read_to_string(&mut response).await.unwrap();
+    assert!(response.contains("ringway/stateLost"), "{response}");
+    assert_eq!(session.count(&url, 4).await.unwrap(), 2);
 }
 
 #[tokio::test]

@@ -81,6 +81,8 @@ pub enum Field {
     UnusedInEpoch = 33,
     /// In `SessionsListed`: the extension fields of the sessions' ids.
     ListedIds = 34,
+    /// In `ForwardHead`: for how many milliseconds the request has waited at its entry node.
+    Waited = 35,
 }
 
 /// A set of encoded extension fields, known or not. An empty set, the usual case, takes one word.

@@ -119,6 +119,9 @@ pub struct ForwardHead<'a> {
     /// Whether to open a translated session if the server has no sessions.
     #[serde(skip)]
     pub wants_translation: bool,
+    /// For how long the request has waited at its entry node. A short wait may be given as 0.
+    #[serde(skip)]
+    pub waited_ms: u64,
     /// The caller's values, which only the entry node can determine.
     #[serde(skip)]
     pub caller_values: Option<Cow<'a, CallerValueMap>>,
@@ -216,6 +219,9 @@ impl WireMessage for ForwardHead<'_> {
         if self.wants_translation {
             fields.set(Field::WantsTranslation, &true);
         }
+        if self.waited_ms > 0 {
+            fields.set(Field::Waited, &self.waited_ms);
+        }
         if let Some(values) = &self.caller_values {
             fields.set(Field::CallerValues, values);
         }
@@ -235,6 +241,8 @@ impl WireMessage for ForwardHead<'_> {
                 (self.client, self.wants_upstream) = decode::<EntryField>(value).unwrap_or_default();
             } else if number == Field::WantsTranslation as u32 {
                 self.wants_translation = self.affinity == ForwardAffinity::Open && decode(value) == Ok(true);
+            } else if number == Field::Waited as u32 {
+                self.waited_ms = decode(value).unwrap_or_default();
             } else if number == Field::CallerValues as u32 {
                 self.caller_values = decode(value).ok();
             } else if number == Field::Replica as u32 {
@@ -299,6 +307,7 @@ mod tests {
             client: None,
             wants_upstream: false,
             wants_translation: false,
+            waited_ms: 0,
             replica: None,
             plain_client: None,
             caller_values: None,

@@ -245,6 +245,7 @@ proptest! {
             caller, method: &method, target: &target, headers: headers.clone(), client,
             wants_upstream,
             wants_translation: false,
+            waited_ms: 0,
             replica: None,
             plain_client: None,
             caller_values: None,

@@ -104,6 +104,7 @@ fn format_fields(tracer: &mut Tracer) -> String {
         ChangingLists => u8,
         UnusedInEpoch => u32,
         ListedIds => listing::IdsField,
+        Waited => u64,
     )
 }
 

@@ -227,6 +227,9 @@ pub(crate) const BATCH_PAUSE: Duration = Duration::from_millis(1);
 pub(crate) const RECORD_BATCH_WINDOW: Duration = Duration::from_millis(2);
 /// Poll interval for resending unacknowledged messages.
 pub(crate) const RECORD_RESEND_POLL: Duration = Duration::from_millis(200);
+/// A forwarded request states a wait of at least this length, for the refusals after a loss. Their hold covers
+/// shorter waits.
+pub(crate) const REPORTED_WAIT_MIN: Duration = Duration::from_millis(20);
 /// Longest wait for a standby before the client gets its new session. A session without a standby is better than none.
 pub(crate) const STANDBY_WAIT: Duration = Duration::from_millis(200);
 /// How long a new owner waits for an unreachable node's copy, or for a newer copy than one that it has.

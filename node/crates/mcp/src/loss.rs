@@ -140,6 +140,11 @@ impl RefusalHold {
     }
 }
 
+/// Returns whether a response has the mark of a loss.
+pub fn is_marked(response: &Message) -> bool {
+    [STATE_LOST, RESTARTED].iter().any(|key| response.raw(&["result", "_meta", key]).is_some())
+}
+
 /// Builds a log message about something that the client lacks, although its calls run.
 pub fn warning(data: &str) -> Message {
     let params =

@@ -1,6 +1,7 @@
 //! Connects a channel to a stdio server with the record of the memory that its client has used.
 
 use crate::channel::RenewableFlag;
+use crate::loss::Loss;
 use proto::wire::MemoryUse;
 use ringway_runtime::{BoxFuture, MutexExt};
 use std::sync::atomic::AtomicBool;
@@ -30,6 +31,9 @@ pub trait MemoryRecord: Send + Sync {
 
     /// Resolves when other nodes have the use too, or are too slow to wait for.
     fn store(&self, used: MemoryUse) -> BoxFuture<'_, ()>;
+
+    /// Notes that a refusal is about to leave, so that calls which the client has sent before can be refused too.
+    fn note_refusal(&self, _: Loss) {}
 
     /// Notes that the client is still there, for a record that would expire.
     fn keep_alive(&self) {}

@@ -43,6 +43,7 @@ pub struct ForwardRequest<'a> {
     pub client: Option<IpAddr>,
     pub wants_upstream: bool,
     pub wants_translation: bool,
+    pub waited_ms: u64,
     pub caller_values: Option<&'a CallerValueMap>,
     pub replica: Option<UpstreamTag>,
     /// Set on a plain HTTP route, if the node at `to` reads [`wire::PlainClient`].
@@ -66,6 +67,7 @@ impl ForwardRequest<'_> {
             client: self.client,
             wants_upstream: self.wants_upstream,
             wants_translation: self.wants_translation,
+            waited_ms: self.waited_ms,
             caller_values: self.caller_values.map(Cow::Borrowed),
             replica: self.replica,
             plain_client: self.client_link.map(|link| self.plain_client(link)),

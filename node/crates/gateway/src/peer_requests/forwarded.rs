@@ -137,6 +137,7 @@ impl PeerRequests {
             affinity,
             kind: forward.kind,
             uid: forward.uid,
+            received_at: hop_encoding::received_at(forward),
             sent: ForwardHistory::for_forwarded(forward.may_have_run),
             caller: forward.caller,
             client_ip: forward.client,

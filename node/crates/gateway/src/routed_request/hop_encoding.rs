@@ -4,6 +4,7 @@
 //! those forms. A new value belongs in an extension field, like [`Directive::TranslateIfStateless`].
 
 use crate::routed_request::{AcceptsPriming, Directive, RoutedRequest};
+use crate::timers::REPORTED_WAIT_MIN;
 use hyper::Method;
 use hyper::header::{HeaderName, HeaderValue};
 use proto::id::UpstreamTag;
@@ -12,6 +13,7 @@ use ringway_config::{decode_caller_values, encode_caller_values};
 use ringway_http::headers::{CALLER_VALUES, Headers, KnownName};
 use ringway_http::response::{DelayedByTakeover, ResponseHead};
 use std::borrow::Cow;
+use std::time::{Duration, Instant};
 
 /// Carries [`Directive::SubscribeAt`].
 const REPLICA: HeaderName = HeaderName::from_static("ringway-replica");
@@ -25,14 +27,22 @@ pub(crate) struct EncodedRequest<'a> {
     pub(crate) method: &'a Method,
     pub(crate) headers: Cow<'a, Headers>,
     pub(crate) wants_translation: bool,
+    pub(crate) waited_ms: u64,
     pub(crate) caller_values: Option<CallerValueMap>,
 }
 
 #[inline]
 pub(crate) fn encode_request(request: &RoutedRequest) -> EncodedRequest<'_> {
     let headers = Cow::Borrowed(&request.headers);
-    let mut encoded =
-        EncodedRequest { method: &request.method, headers, wants_translation: false, caller_values: None };
+    let waited = request.received_at.elapsed();
+    let waited_ms = if waited < REPORTED_WAIT_MIN { 0 } else { waited.as_millis() as u64 };
+    let mut encoded = EncodedRequest {
+        method: &request.method,
+        headers,
+        wants_translation: false,
+        waited_ms,
+        caller_values: None,
+    };
     // All nodes that know accounts take the header as it is, which saves two conversions.
     if request.headers.contains_key(CALLER_VALUES) && !request.route.caller_values.is_only_account() {
         encoded.caller_values = Some(decode_caller_values(&request.headers));
@@ -73,6 +83,13 @@ pub(crate) fn take_directive(
         return Some(Directive::SubscribeAt(UpstreamTag(tag)));
     }
     head.wants_translation.then_some(Directive::TranslateIfStateless)
+}
+
+/// Returns when the entry node has received a forwarded request. The time on the network makes that too late.
+#[inline]
+pub(crate) fn received_at(head: &ForwardHead<'_>) -> Instant {
+    let now = Instant::now();
+    now.checked_sub(Duration::from_millis(head.waited_ms)).unwrap_or(now)
 }
 
 /// Attaches the caller's values that the entry node has sent to a forwarded request.
@@ -136,6 +153,7 @@ mod tests {
             headers: ringway_peer::encode_headers(&encoded.headers),
             client: None,
             wants_upstream: false,
+            waited_ms: encoded.waited_ms,
             wants_translation: encoded.wants_translation,
             replica: None,
             plain_client: None,

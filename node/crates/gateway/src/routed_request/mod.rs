@@ -24,6 +24,7 @@ use ringway_mcp::{MessageInfo, modern};
 use ringway_runtime::MutexExt;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Instant;
 
 #[derive(Debug)]
 pub struct RoutedRequest {
@@ -33,6 +34,8 @@ pub struct RoutedRequest {
     pub(crate) directive: Option<Directive>,
     /// Unique id of the request, shared by all copies forwarded to other nodes.
     pub(crate) uid: u64,
+    /// When the client's request has reached its entry node.
+    pub(crate) received_at: Instant,
     pub(crate) sent: ForwardHistory,
     pub(crate) caller: Caller,
     /// The client's address, looking through trusted proxies. `None` if the request has no client, or its entry node
@@ -113,6 +116,7 @@ impl RoutedRequest {
             affinity,
             kind: self.kind,
             uid: self.uid,
+            received_at: self.received_at,
             sent: ForwardHistory::default(),
             directive: None,
             caller: self.caller,
@@ -135,6 +139,7 @@ impl RoutedRequest {
             affinity: Affinity::Open,
             kind: RequestKind::NotRepeatable,
             uid: 1,
+            received_at: Instant::now(),
             sent: ForwardHistory::default(),
             directive: None,
             caller: Caller::Anyone,

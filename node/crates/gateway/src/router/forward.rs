@@ -61,6 +61,7 @@ impl Router {
             client: request.client_ip,
             wants_upstream: request_context::current().is_some_and(|context| context.wants_upstream),
             wants_translation: encoded.wants_translation,
+            waited_ms: encoded.waited_ms,
             caller_values: encoded.caller_values.as_ref(),
             replica,
             client_link: request.client_link.as_deref(),

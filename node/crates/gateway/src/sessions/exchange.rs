@@ -83,7 +83,6 @@ impl Exchange {
 
         let mut call = CallRetry::new(LinkRules::ALL);
         let mut is_inherited = false;
-        let mut first_renewals = None;
         let is_stream = request.method == Method::GET && request.kind != RequestKind::Resumes;
         loop {
             let guard = self.deps.table.acquire(id.nonce, is_stream).ok_or(MOVED)?;
@@ -114,8 +113,8 @@ impl Exchange {
             live.record_protocol(&request.headers);
             live.record_request(request);
             is_inherited |= live.is_unconfirmed();
-            if losses::may_refuse(&live, *first_renewals.get_or_insert(live.renewals))
-                && let Some(refusal) = out_of_line(|| losses::refuse(&self.deps, request, &live)).await
+            if let Some(loss) = losses::unknown_loss(&live, request)
+                && let Some(refusal) = out_of_line(|| losses::refuse(&self.deps, request, &live, &loss)).await
             {
                 return Ok(refusal);
             }

@@ -2,9 +2,13 @@
 //!
 //! The session's record keeps the loss, and whether the client has used the server, so both outlast the session's owner.
 //! The [host](ringway_host) does the same for stdio servers, which can be replaced without the owner's knowledge.
+//!
+//! A call can be overtaken by the refusal of a later one, while it waits for a takeover or a new server. The owner
+//! refuses such a call for every kind of server.
 
 use super::deps::SessionDeps;
 use super::record_updates::RecordUpdater;
+use super::recovery_state::SessionLoss;
 use super::responses::is_call;
 use super::table::live::LiveSession;
 use crate::routed_request::RoutedRequest;
@@ -15,29 +19,33 @@ use ringway_http::payload::RequestBody;
 use ringway_http::response::Response;
 use ringway_mcp::loss::Loss;
 use ringway_mcp::{self as mcp, Kind, Message, Method};
+use ringway_runtime::MutexExt;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
 
-/// Returns whether [`refuse`] has to look at a request that has arrived when its session had `first_renewals`.
+/// Returns the loss of which the client could not know when it sent `request`.
 #[inline]
-pub(super) fn may_refuse(live: &LiveSession, first_renewals: u32) -> bool {
-    let loss = live.recovery.get().and_then(|recovery| recovery.loss.get());
-    loss.is_some_and(|loss| live.renewals != first_renewals || !loss.is_told.load(Relaxed))
+pub(super) fn unknown_loss(live: &LiveSession, request: &RoutedRequest) -> Option<Arc<SessionLoss>> {
+    let loss = live.recovery.get()?.loss.locked();
+    let is_unknown =
+        |loss: &&Arc<SessionLoss>| loss.told_at.get().is_none_or(|told_at| request.received_at < *told_at);
+    loss.as_ref().filter(is_unknown).cloned()
 }
 
-/// Returns the refusal of a request with a tool call. A call that has waited for the new server is refused even if
-/// another refusal has left meanwhile, since it was sent before that one.
+/// Returns the refusal of a request with a tool call.
 pub(super) async fn refuse(
     deps: &SessionDeps,
     request: &RoutedRequest,
     live: &LiveSession,
+    pending: &SessionLoss,
 ) -> Option<Response> {
-    let pending = live.recovery().loss.get()?;
-    let refusal = refusal(request, pending.loss.into())?;
+    let refusal = refusal(request, pending.loss)?;
     if let Err(withdrawn) = deps.waiting.unless_withdrawn(request, live.nonce, pending.hold.join()).await {
         return Some(withdrawn);
     }
 
-    if !pending.is_told.swap(true, Relaxed) {
+    if pending.told_at.set(Instant::now()).is_ok() {
         deps.table.change(live.nonce, |record| {
             if record.renewals == live.renewals {
                 record.set_unreported_loss(None);

@@ -3,6 +3,7 @@
 use super::deps::SessionDeps;
 use super::table::live::LiveSession;
 use proto::wire::MemoryUse;
+use ringway_mcp::loss::Loss;
 use ringway_mcp::memory::{MemoryLink, MemoryRecord};
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
 use std::sync::{Arc, Mutex, Weak};
@@ -30,6 +31,12 @@ impl MemoryRecord for SessionMemory {
     fn load(&self, _: MemoryUse) -> BoxFuture<'_, MemoryUse> {
         let used = self.live.upgrade().and_then(|live| recorded(&self.deps, &live));
         boxed(std::future::ready(used.unwrap_or_else(|| *self.latest.locked())))
+    }
+
+    fn note_refusal(&self, loss: Loss) {
+        if let Some(live) = self.live.upgrade() {
+            live.recovery().record_refusal(loss);
+        }
     }
 
     fn store(&self, used: MemoryUse) -> BoxFuture<'_, ()> {

@@ -7,7 +7,7 @@ use proto::wire::MemoryLoss;
 use ringway_config::Upstream;
 use ringway_decisions::link::{LinkState, Rejection};
 use ringway_host::RestartPace;
-use ringway_mcp::loss::RefusalHold;
+use ringway_mcp::loss::{Loss, RefusalHold};
 use ringway_metrics::Gauge;
 use ringway_os::clock;
 use ringway_runtime::MutexExt;
@@ -46,9 +46,16 @@ impl Drop for AsleepGuard {
 /// A loss for which a session's tool calls are [refused](super::losses).
 #[derive(Debug)]
 pub(super) struct SessionLoss {
-    pub(super) loss: MemoryLoss,
+    pub(super) loss: Loss,
     pub(super) hold: RefusalHold,
-    pub(super) is_told: AtomicBool,
+    /// When the first refusal has left.
+    pub(super) told_at: OnceLock<std::time::Instant>,
+}
+
+impl SessionLoss {
+    fn new(loss: Loss, told_at: OnceLock<std::time::Instant>) -> Arc<Self> {
+        Arc::new(Self { loss, hold: RefusalHold::default(), told_at })
+    }
 }
 
 /// A session's recovery state, created lazily. Inherited sessions have it from the start, and so do bridged ones, whose
@@ -79,8 +86,8 @@ pub(super) struct RecoveryState {
     pub(super) is_settled: AtomicBool,
     /// What served a sleeping session, which a reload may replace.
     pub(super) slept_on: OnceLock<Box<Upstream>>,
-    /// What the client has lost with the upstream session before this one.
-    pub(super) loss: OnceLock<Arc<SessionLoss>>,
+    /// What the client has lost with its former server.
+    pub(super) loss: Mutex<Option<Arc<SessionLoss>>>,
     /// Notifications for the client's next GET stream.
     list_changes: Mutex<Option<Bytes>>,
     pub(super) pace: Mutex<RestartPace>,
@@ -114,7 +121,7 @@ impl RecoveryState {
     pub(super) fn relocated(&self) -> Self {
         Self {
             confirmed: AtomicBool::new(self.confirmed.load(Ordering::Relaxed)),
-            loss: self.loss.clone(),
+            loss: self.loss.locked().clone().into(),
             since: self.since,
             called_at: AtomicU64::new(self.called_at.load(Ordering::Relaxed)),
             ..Self::new(self.list_changes.locked().take())
@@ -156,7 +163,7 @@ impl RecoveryState {
             sidecar_work: OnceLock::new(),
             is_settled: AtomicBool::new(false),
             slept_on: OnceLock::new(),
-            loss: OnceLock::new(),
+            loss: Mutex::default(),
             list_changes: Mutex::new(list_changes),
             pace: Mutex::default(),
             fatal_replays: AtomicU32::new(0),
@@ -178,11 +185,14 @@ impl RecoveryState {
         self.list_changes.locked().take()
     }
 
+    /// Records a refusal by the host of the session's stdio server.
+    pub(super) fn record_refusal(&self, loss: Loss) {
+        *self.loss.locked() = Some(SessionLoss::new(loss, std::time::Instant::now().into()));
+    }
+
     pub(super) fn set_loss(&self, loss: Option<MemoryLoss>) {
         if let Some(loss) = loss {
-            self.loss.get_or_init(|| {
-                SessionLoss { loss, hold: RefusalHold::default(), is_told: false.into() }.into()
-            });
+            self.loss.locked().get_or_insert_with(|| SessionLoss::new(loss.into(), OnceLock::new()));
         }
     }
 }

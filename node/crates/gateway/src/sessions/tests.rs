@@ -68,6 +68,17 @@ async fn lost_session_is_reported_once_without_delay() {
 }
 
 #[tokio::test]
+async fn call_that_a_refusal_has_overtaken_is_refused_too() {
+    let server = Server::default();
+    let (_gateway, node, id) = start(&server, Reinitialize).await;
+    server.restart();
+    let held_up = node.request("tools/call");
+    assert_eq!([node.count(&id).await, node.count(&id).await], [StateLost, Count(1)]);
+    assert_eq!(node.send_count(&held_up, &id).await, StateLost);
+    assert_eq!(node.count(&id).await, Count(2));
+}
+
+#[tokio::test]
 async fn ping_does_not_consume_state_loss_notice() {
     let server = Server::default();
     let (_gateway, node, id) = start(&server, Reinitialize).await;

@@ -17,7 +17,7 @@ use homes::HomeWatch;
 use proto::wire::MemoryUse;
 use ringway_mcp::Message;
 use ringway_mcp::channel::{Channel, RenewableFlag, ServerBoundMessage};
-use ringway_mcp::loss::Loss;
+use ringway_mcp::loss::{self, Loss};
 use ringway_mcp::memory::{MemoryLink, MemoryMessage, MemoryRecord};
 use ringway_runtime::MutexExt;
 use std::sync::Arc;
@@ -38,6 +38,8 @@ pub(crate) struct MemoryWatch {
     current: MemoryUse,
     /// The process that has asked last, if the client had used another one.
     successor: Option<MemoryUse>,
+    /// What the client has lost with that change of process, until the successor's next report.
+    due_loss: Option<Loss>,
     /// The loss that the next result is marked with, because no refusal has told of it.
     mark: Option<Loss>,
     home_notice: Option<Message>,
@@ -106,6 +108,7 @@ impl MemoryWatch {
             None => self.recorded(current).await,
         };
         self.successor = used.is_replaced_by(current).then_some(current);
+        self.due_loss = Loss::between(used, current);
         let answer = Message::from(MemoryMessage::Answer(used));
         let Some(to_server) = to_server.upgrade() else { return };
         // The server may read no more input until this watch has passed on its output.
@@ -122,6 +125,7 @@ impl MemoryWatch {
 
     async fn record_report(&mut self, current: MemoryUse) {
         self.current = current;
+        self.due_loss = None;
         self.link.has_helpers.store(current.has_helpers, Relaxed);
         self.link.is_relied_on.store(current.is_used(), Relaxed);
         if let Some(homes) = &mut self.homes
@@ -150,6 +154,12 @@ impl MemoryWatch {
     async fn handle_response(&mut self, response: Message, output: &mpsc::Sender<Message>) -> Message {
         if let Some(record) = self.link.record.get() {
             record.keep_alive();
+            // The process decides whether the change needs a refusal.
+            if let Some(loss) = self.due_loss
+                && loss::is_marked(&response)
+            {
+                record.note_refusal(loss);
+            }
         }
         if let Some(homes) = &self.homes {
             homes.record_result(self.current.node);

@@ -65,6 +65,7 @@ impl RemoteRoute {
             client: None,
             wants_upstream: false,
             wants_translation: false,
+            waited_ms: 0,
             caller_values: None,
             client_link: None,
         };

@@ -103,6 +103,7 @@ impl Front {
             body,
             is_valid_json: false,
             client_link: guard.link().cloned(),
+            received_at: record.started,
         };
         Ok(PlainRequest { request, upload, upgrade_client, api_key })
     }

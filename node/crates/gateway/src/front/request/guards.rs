@@ -136,6 +136,7 @@ impl Front {
             body: RequestBody::Buffered(body),
             is_valid_json,
             client_link: None,
+            received_at: *started,
         };
         let parsed = ParsedRequest {
             request,

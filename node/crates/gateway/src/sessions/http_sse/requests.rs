@@ -60,5 +60,6 @@ pub(super) fn get_request(
         body: RequestBody::Buffered(Bytes::new()),
         is_valid_json: false,
         client_link: None,
+        received_at: std::time::Instant::now(),
     }
 }

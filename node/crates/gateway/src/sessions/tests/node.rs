@@ -155,7 +155,11 @@ impl Node {
     }
 
     pub(super) async fn count(&self, id: &SessionId) -> Reply {
-        let response = match self.sessions.serve_request(&self.request("tools/call"), id).await {
+        self.send_count(&self.request("tools/call"), id).await
+    }
+
+    pub(super) async fn send_count(&self, request: &RoutedRequest, id: &SessionId) -> Reply {
+        let response = match self.sessions.serve_request(request, id).await {
             Ok(response) if response.status().is_success() => response,
             Ok(response) => return Reply::Status(response.status().as_u16()),
             Err(Refusal::Gone(_)) => return Reply::Gone,
