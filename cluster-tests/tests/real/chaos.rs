@@ -132,7 +132,8 @@ async fn overlapping_faults_keep_the_invariants() {
 async fn twenty_seeds_of_overlapping_faults_pass() {
     let _cpu = Cost::TwoCores.reserve().await;
     let run_seed = async |seed| try_run(&format!("overlap --seed {seed}"), &[]).await.err();
-    let verdicts: Vec<_> = stream::iter(2..22).map(run_seed).buffer_unordered(4).collect().await;
+    // A run has up to five nodes with a dozen servers each, and itself keeps a core busy at times.
+    let verdicts: Vec<_> = stream::iter(2..22).map(run_seed).buffer_unordered(2).collect().await;
     let failures = Vec::from_iter(verdicts.into_iter().flatten());
     assert!(failures.is_empty(), "{failures:#?}");
 }
