@@ -12,6 +12,8 @@ const MIB: usize = 1024 * 1024;
 /// Allowed memory growth while a large body passes. Buffers take 256 KiB each way per hop and under 1 MiB per
 /// connection; the rest is allocator overhead. Measured growth is 14 to 22 MiB for both 16 and 76 MiB responses.
 const GROWTH_MAX: u64 = 32 * MIB as u64;
+/// The end of a response that a node keeps for one user, who may resume it (docs/internals/requests.md#kept-calls).
+const KEPT_MAX: u64 = 24 * MIB as u64;
 
 #[tokio::test]
 #[ignore = "sends 128 MiB through unoptimized nodes"]
@@ -29,7 +31,7 @@ async fn response_of_64_mib_uses_bounded_memory() {
         let start = response.body.windows(2).position(|pair| pair == b"xx").unwrap();
         let (text, rest) = response.body[start..].split_at(LEN);
         assert!(text == vec![b'x'; LEN] && rest.starts_with(b"\""), "the text has changed");
-        assert_bounded(&cluster, &before, GROWTH_MAX);
+        assert_bounded(&cluster, &before, GROWTH_MAX + KEPT_MAX);
     }
 }
 
@@ -74,7 +76,8 @@ async fn stalled_reader_blocks_no_other_call() {
     let HttpSetup { cluster, upstreams: _upstreams } = counting_cluster(2, 1).await;
     let before = reset_peaks(&cluster);
     assert_stalled_reader_blocks_no_call(&cluster, 64 * MIB).await;
-    assert_bounded(&cluster, &before, GROWTH_MAX);
+    // Both responses pass the session's owner.
+    assert_bounded(&cluster, &before, GROWTH_MAX + 2 * KEPT_MAX);
 }
 
 #[tokio::test]
