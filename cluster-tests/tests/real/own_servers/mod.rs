@@ -147,9 +147,9 @@ async fn demo_with_a_sandbox_has_admin_tokens() {
     let admins = Vec::from_iter(lines.map(|line| line.split_whitespace().nth(5).unwrap().to_owned()));
     assert_eq!(admins.len(), 3);
     for admin in admins {
-        let response = Client::default().request("GET", &format!("{admin}/v1/members"), &[], "").await;
+        let response = Client::default().request("GET", &format!("{admin}/v1/sessions"), &[], "").await;
         assert_eq!(response.unwrap().status, 401);
-        binaries::run_ringway(&["ring", "--admin", &admin]).await.unwrap().assert_code(0);
+        binaries::run_ringway(&["sessions", "--admin", &admin]).await.unwrap().assert_code(0);
     }
     assert!(demo.terminate(DEADLINE).await.unwrap().success());
     user.assert_nothing_is_left();
