@@ -25,6 +25,9 @@ pub enum BodyError {
     /// The client's connection broke during its request.
     #[error("the client's connection broke")]
     Client,
+    /// The unread part of a request does not fit the node's [budget](crate::budget).
+    #[error("the node has no memory left for the unread request")]
+    NoMemory,
     /// The entry node could not complete a partly sent response.
     #[error("the response could not be completed")]
     Response,

@@ -5,10 +5,11 @@ use crate::timers::DISCARDING_TIME_MAX;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Body;
+use ringway_http::body::BodyError;
 use ringway_http::budget::{BUDGET, BudgetPriority, yield_if_large};
 use ringway_http::headers::{Headers, name};
 use ringway_http::request::IncomingBody;
-use ringway_mcp::{BodyFormat, MessageBuffer};
+use ringway_mcp::{BodyFormat, Calls, MessageBuffer};
 use ringway_runtime::out_of_line;
 use std::time::Duration;
 
@@ -56,7 +57,11 @@ async fn collect(
         let Some(frame) = body.frame().await else {
             return buffer.take().map_err(|overflow| Rejection::BuffersFull(overflow.into_calls()));
         };
-        let chunk = frame.map_err(|_| Rejection::IncompleteBody)?.into_data().unwrap_or_default();
+        let chunk = match frame {
+            Ok(frame) => frame.into_data().unwrap_or_default(),
+            Err(BodyError::NoMemory) => return Err(Rejection::BuffersFull(Calls::None)),
+            Err(_) => return Err(Rejection::IncompleteBody),
+        };
         chunks += 1;
         if chunks > chunks_max {
             break Rejection::TooManyChunks { chunks_max };

@@ -412,7 +412,9 @@ impl EventTracker {
 /// Maps a body error to the reason reported to the client.
 pub(in crate::front) fn error_reason(error: BodyError) -> Reason {
     match error {
-        BodyError::Upstream | BodyError::Client | BodyError::Response => Reason::UpstreamBroke,
+        BodyError::Upstream | BodyError::Client | BodyError::NoMemory | BodyError::Response => {
+            Reason::UpstreamBroke
+        }
         BodyError::Hop | BodyError::Moved | BodyError::Displaced => Reason::OwnerBroke,
         BodyError::CallTimeout => Reason::CallTimeout,
     }

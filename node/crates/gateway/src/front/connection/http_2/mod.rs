@@ -5,11 +5,14 @@
 
 mod receive;
 mod respond;
+#[cfg(test)]
+mod tests;
 
 use super::server::HEADERS_LEN_MAX;
 use super::socket::Socket;
 use crate::timers::HTTP2_PING_TIME;
 use bytes::Bytes;
+use futures_util::future::{OptionFuture, join};
 use h2::server::{Builder, Connection};
 use h2::{Ping, PingPong, Reason};
 use hyper::header::EXPECT;
@@ -26,15 +29,17 @@ pub(super) const PREFACE_START: &[u8] = b"PRI ";
 
 /// Concurrent requests per HTTP/2 connection.
 const STREAMS_MAX: u32 = 1_024;
-/// Limit on streams that an HTTP/2 client resets before they are accepted ("rapid reset", CVE-2023-44487). Leaving a
-/// web page resets a few dozen.
-const RESETS_MAX: usize = 64;
-/// Limit on protocol errors per HTTP/2 connection (CVE-2025-8671).
-const ERRORS_MAX: usize = 64;
+/// Limit on streams that a client resets before they are accepted ("rapid reset", CVE-2023-44487), on streams that this
+/// node has just reset, and on streams with protocol errors (CVE-2025-8671). The connection closes beyond it, so each
+/// stream that may be open must be able to fail.
+const RESETS_MAX: usize = STREAMS_MAX as usize;
 /// Send buffer per HTTP/2 response.
 const SEND_BUFFER_LEN: usize = 64 * 1024;
-/// The unread request bodies that a stream, and also a whole connection, may hold.
-const WINDOW_LEN: u32 = 1024 * 1024;
+/// The unread request body that a stream may hold. It also limits an upload to 5 MB/s at a round trip of 50 ms.
+const STREAM_WINDOW: u32 = 256 * 1024;
+/// A proxy may send all its users' requests over one connection, so stalled streams must never exhaust this window. It
+/// limits no memory; [`receive`] does that.
+const CONNECTION_WINDOW: u32 = 2 * STREAMS_MAX * STREAM_WINDOW;
 
 /// When the client last sent a request or a part of one.
 type LastHeard = Arc<Mutex<Instant>>;
@@ -64,8 +69,11 @@ where
                 let Some((request, sender)) = accepted.transpose()? else { return Ok(()) };
                 *last_heard.locked() = Instant::now();
                 let has_expect = request.headers().contains_key(EXPECT);
-                let (link, response) = handler(receive::request(request, &last_heard));
-                tokio::spawn(respond::respond(sender, link, response, has_expect));
+                let (request, receiver) = receive::request(request, &last_heard);
+                let (link, response) = handler(request);
+                let receiving = OptionFuture::from(receiver.map(receive::Receiver::run));
+                // The receiver goes first, so that a body that came with its head is read without a second poll.
+                tokio::spawn(join(receiving, respond::respond(sender, link, response, has_expect)));
             }
             () = &mut must_close, if !is_closing => {
                 is_closing = true;
@@ -82,12 +90,13 @@ where
 async fn handshake(socket: &mut Socket) -> Result<Connection<&mut Socket, Bytes>, h2::Error> {
     let mut builder = Builder::new();
     builder
-        .initial_window_size(WINDOW_LEN)
-        .initial_connection_window_size(WINDOW_LEN)
+        .initial_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
         .max_header_list_size(HEADERS_LEN_MAX as u32)
         .max_concurrent_streams(STREAMS_MAX)
         .max_pending_accept_reset_streams(RESETS_MAX)
-        .max_local_error_reset_streams(Some(ERRORS_MAX))
+        .max_concurrent_reset_streams(RESETS_MAX)
+        .max_local_error_reset_streams(Some(RESETS_MAX))
         .max_send_buffer_size(SEND_BUFFER_LEN);
     builder.handshake(socket).await
 }
