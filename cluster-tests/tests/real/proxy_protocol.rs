@@ -62,6 +62,19 @@ fn forwarded_for(recorder: &Recorder) -> String {
 }
 
 #[tokio::test]
+async fn scheme_comes_from_the_ssl_extension_or_the_setting() {
+    const WITH_SSL: &[u8] =
+        b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x14\xc0\0\x02\x02\x7f\0\0\x01\x9c\x40\0\x50\x20\0\x05\x01\0\0\0\0";
+    for (setting, unreported) in [("", "http"), ("clients_use_https = true\n", "https")] {
+        let (cluster, recorder) = start(&format!("{ENABLED}{setting}")).await;
+        for (header, scheme) in [(WITH_SSL, "https"), (VERSION_2, unreported), (b"", unreported)] {
+            assert_eq!(get(cluster.listen("a"), header, None).await, "HTTP/1.1 200 OK");
+            assert_eq!(recorder.requests().pop().unwrap().headers["x-forwarded-proto"], scheme, "{setting}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn reported_address_replaces_the_balancers() {
     let authority = Authority::new();
     for (settings, tls) in [(String::new(), None), (authority.renew(), Some(authority.client(&[])))] {

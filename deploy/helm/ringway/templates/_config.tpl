@@ -79,8 +79,8 @@ finds the setting in TOML that Helm can't parse.
 {{- define "ringway.restartChecksum" -}}
 {{- $settings := include "ringway.settings" . | fromJson }}
 {{- $fixed := omit $settings "route" "upstream" "auth" "trusted_proxies" "allowed_origins" "allowed_hosts" "log" "log_format"
-      "proxy_protocol" "max_connections" "max_connections_per_client" "max_sessions" "max_buffered_bytes" "new_sessions_per_second"
-      "header_timeout" "body_timeout" "send_timeout" "keep_alive_timeout" "edition" }}
+      "proxy_protocol" "clients_use_https" "max_connections" "max_connections_per_client" "max_sessions" "max_buffered_bytes"
+      "new_sessions_per_second" "header_timeout" "body_timeout" "send_timeout" "keep_alive_timeout" "edition" }}
 {{- if hasKey $settings "Error" }}{{ include "ringway.config" . | sha256sum }}{{ else }}{{ toJson $fixed | sha256sum }}{{ end }}
 {{- end }}
 

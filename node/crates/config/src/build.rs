@@ -148,6 +148,8 @@ fn read_config(
     let trusted_proxies = auth::read_trusted_proxies(table.take_strings("trusted_proxies", errors), errors);
     let accepts_proxy_protocol =
         table.take_boolean("proxy_protocol", errors).is_some_and(|setting| setting.value);
+    let clients_use_https =
+        table.take_boolean("clients_use_https", errors).is_some_and(|setting| setting.value);
     let replace_in_turns =
         table.take_boolean("replace_in_turns", errors).is_some_and(|setting| setting.value);
     let isolated = table.take_boolean("isolated", errors).filter(|setting| setting.value);
@@ -211,6 +213,7 @@ fn read_config(
         allowed_origins,
         trusted_proxies,
         accepts_proxy_protocol,
+        clients_use_https,
         peers_behind_proxy,
         replace_in_turns,
         takeover_after,

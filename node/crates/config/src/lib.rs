@@ -214,6 +214,8 @@ pub struct Config {
     pub trusted_proxies: Vec<IpNet>,
     /// Whether the trusted proxies may name their clients in the PROXY protocol.
     pub accepts_proxy_protocol: bool,
+    /// Whether a balancer ends all clients' TLS without telling the node.
+    pub clients_use_https: bool,
     /// Whether nodes connect through a proxy, which may refuse connections while the node behind it is alive.
     pub peers_behind_proxy: bool,
     /// Whether this process asks an earlier one at its address on the proxy to leave.

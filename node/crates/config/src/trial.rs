@@ -8,13 +8,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The settings that tie a node to its host, its cluster or its operators.
-const IGNORED_KEYS: [&str; 21] = [
+const IGNORED_KEYS: [&str; 22] = [
     "admin_token_file",
     "advertise",
     "allowed_hosts",
     "audit",
     "backup",
     "client_address",
+    "clients_use_https",
     "dns_listen",
     "dns_name",
     "dns_servers",

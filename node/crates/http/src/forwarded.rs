@@ -43,7 +43,7 @@ fn first_value(headers: &Headers, name: KnownName) -> Option<&str> {
 }
 
 /// Sets the `X-Forwarded-*` headers. The target's authority becomes `Host` (RFC 9112, 3.2.2; RFC 9113, 8.3.1).
-pub fn set_headers(headers: &mut Headers, uri: &Uri, is_tls: bool, peer: IpAddr) {
+pub fn set_headers(headers: &mut Headers, uri: &Uri, is_https: bool, peer: IpAddr) {
     let mut proxy_host = None;
     let mut proxy_scheme = None;
     let mut chain = String::new();
@@ -51,7 +51,7 @@ pub fn set_headers(headers: &mut Headers, uri: &Uri, is_tls: bool, peer: IpAddr)
     if headers.contains_any(&PROXY_HEADERS) {
         proxy_host = client_host(headers).map(str::to_owned);
         // A proxy may have terminated TLS.
-        proxy_scheme = first_value(headers, FORWARDED_PROTO).filter(|_| !is_tls).map(str::to_owned);
+        proxy_scheme = first_value(headers, FORWARDED_PROTO).filter(|_| !is_https).map(str::to_owned);
         chain = headers.get_all(FORWARDED_FOR).flat_map(|line| [ascii_suffix(line), ", "]).collect();
         for name in [FORWARDED_HOST, FORWARDED_PROTO, FORWARDED_FOR] {
             headers.remove(name);
@@ -70,7 +70,7 @@ pub fn set_headers(headers: &mut Headers, uri: &Uri, is_tls: bool, peer: IpAddr)
         headers.append(FORWARDED_HOST, FieldValue::from_valid(&host));
     }
 
-    let scheme = proxy_scheme.as_deref().unwrap_or(if is_tls { "https" } else { "http" });
+    let scheme = proxy_scheme.as_deref().unwrap_or(if is_https { "https" } else { "http" });
     headers.append(FORWARDED_PROTO, FieldValue::from_valid(scheme.as_bytes()));
     let address = format_address(peer);
     let chain = if chain.is_empty() { address.as_str() } else { &(chain + &address) };
@@ -144,9 +144,9 @@ mod tests {
         pairs.collect()
     }
 
-    fn forwarded_values(pairs: &[(KnownName, &str)], is_tls: bool) -> [String; 3] {
+    fn forwarded_values(pairs: &[(KnownName, &str)], is_https: bool) -> [String; 3] {
         let mut headers = headers(pairs);
-        set_headers(&mut headers, &Uri::from_static("/x"), is_tls, [10, 0, 0, 1].into());
+        set_headers(&mut headers, &Uri::from_static("/x"), is_https, [10, 0, 0, 1].into());
         [FORWARDED_HOST, FORWARDED_PROTO, FORWARDED_FOR]
             .map(|name| headers.get(name).expect("it is set").to_str().expect("text").to_owned())
     }

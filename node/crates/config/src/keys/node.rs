@@ -137,6 +137,13 @@ pub(crate) const NODE: &[Key] = &[
     key("proxy_protocol", Boolean, "Whether `trusted_proxies` may send the PROXY protocol.")
         .default("`false`")
         .see("docs/deployment.md#tcp-balancers"),
+    key(
+        "clients_use_https",
+        Boolean,
+        "Whether a TCP balancer ends the TLS of all clients without reporting it.",
+    )
+    .default("`false`")
+    .see("docs/deployment.md#tcp-balancers"),
     key("takeover_after", Text, "How long a silent node keeps its sessions; 1.5s to 5m.")
         .default("`10s` with stdio, HTTP+SSE or sidecar servers, otherwise `1.5s`")
         .see("docs/failover.md#short-silences"),

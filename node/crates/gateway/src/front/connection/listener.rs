@@ -2,7 +2,7 @@
 //! admitted or evicted.
 
 use super::accept_queue::{AcceptQueue, BACKLOG};
-use super::proxy_protocol::{self, ProxySenders};
+use super::proxy_protocol::{self, Client, ProxySenders};
 use super::server::Server;
 use super::table::{ConnectionPermit, ConnectionTable, RequestGuard};
 use crate::failures::{Attempt, Failure, FailureReason, Failures};
@@ -182,6 +182,7 @@ impl Listener {
             let is_proxy = self.proxy_senders.contains(from);
             let admitted = if is_proxy { table.admit_proxy() } else { table.admit(from) };
             let permit = admitted.unwrap_or_else(|limit| table.reject(from, limit));
+            let client = self.proxy_senders.assumed_client(from);
             let server = server.clone();
             let token = tasks.token();
             // A socket is tied to the runtime that registered it.
@@ -189,8 +190,8 @@ impl Listener {
                 Ok(stream) => least_loaded.spawn(move || async move {
                     let _token = token;
                     match TcpStream::from_std(stream) {
-                        Ok(stream) if is_proxy => serve_proxy(server, stream, from, permit).await,
-                        Ok(stream) => server.serve_connection(stream, from, permit).await,
+                        Ok(stream) if is_proxy => serve_proxy(server, stream, client, permit).await,
+                        Ok(stream) => server.serve_connection(stream, client, permit).await,
                         Err(error) => tracing::warn!(%error, "can't serve a connection"),
                     }
                 }),
@@ -214,7 +215,7 @@ impl Listener {
 async fn serve_proxy<F, Fut>(
     server: Arc<Server<F>>,
     mut stream: TcpStream,
-    proxy: IpAddr,
+    proxy: Client,
     proxy_permit: ConnectionPermit,
 ) where
     F: Fn(IpAddr, RequestGuard, Request) -> Fut + Send + Sync + 'static,
@@ -234,7 +235,7 @@ async fn serve_proxy<F, Fut>(
     let Some(client) = named.await else { return };
 
     drop(proxy_permit); // or the connection would need two slots
-    let permit = table.admit(client).unwrap_or_else(|limit| table.reject(client, limit));
+    let permit = table.admit(client.address).unwrap_or_else(|limit| table.reject(client.address, limit));
     server.serve_connection(stream, client, permit).await;
 }
 

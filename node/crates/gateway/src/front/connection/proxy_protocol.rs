@@ -1,4 +1,4 @@
-//! Reads the PROXY protocol's header, with which a TCP balancer reports its client's address.
+//! Reads the PROXY protocol's header, with which a TCP balancer reports its client's address, and whether that client uses TLS.
 //!
 //! The header is optional, so that nodes and balancers can be changed one at a time. That gives a trusted proxy no new
 //! power, since it may already name any client in `X-Forwarded-For`.
@@ -12,6 +12,7 @@ use ringway_config::Config;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
@@ -20,21 +21,39 @@ const SIGNATURES: [&[u8]; 2] = [b"PROXY ", b"\r\n\r\n\0\r\nQUIT\n"];
 /// Version 1 has at most 107 bytes. Balancers add a few hundred bytes of extensions to version 2.
 const HEADER_LEN_MAX: usize = 4 * 1024;
 
-/// The addresses from which the PROXY protocol is accepted; none by default.
+/// What the configuration says about the TCP balancers in front of the node.
 #[derive(Debug, Default)]
-pub struct ProxySenders(ArcSwap<Vec<IpNet>>);
+pub struct ProxySenders {
+    /// The addresses from which the PROXY protocol is accepted; none by default.
+    networks: ArcSwap<Vec<IpNet>>,
+    clients_use_https: AtomicBool,
+}
 
 impl ProxySenders {
-    /// Applies `proxy_protocol` and `trusted_proxies` to new connections.
+    /// Applies `proxy_protocol`, `trusted_proxies` and `clients_use_https` to new connections.
     pub fn configure(&self, config: &Config) {
         let senders = if config.accepts_proxy_protocol { config.trusted_proxies.clone() } else { Vec::new() };
-        self.0.store(Arc::new(senders));
+        self.networks.store(Arc::new(senders));
+        self.clients_use_https.store(config.clients_use_https, Relaxed);
+    }
+
+    /// Returns the client of a connection from `address`, unless a header says more.
+    pub(super) fn assumed_client(&self, address: IpAddr) -> Client {
+        Client { address, uses_https: self.clients_use_https.load(Relaxed) }
     }
 
     pub(super) fn contains(&self, address: IpAddr) -> bool {
         let address = address.to_canonical(); // IPv4 on a dual-stack socket
-        self.0.load().iter().any(|network| network.contains(&address))
+        self.networks.load().iter().any(|network| network.contains(&address))
     }
+}
+
+/// The far end of a connection, which may be behind a balancer.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Client {
+    pub(super) address: IpAddr,
+    /// Whether a balancer has ended the client's TLS.
+    pub(super) uses_https: bool,
 }
 
 /// What the first bytes of a connection are.
@@ -43,6 +62,7 @@ enum Opening {
     /// A balancer's own connection, such as a health check, names no client.
     Header {
         client: Option<IpAddr>,
+        has_tls: bool,
         len: usize,
     },
     NoHeader,
@@ -54,13 +74,13 @@ pub(super) fn has_signature(bytes: &[u8]) -> bool {
     SIGNATURES.iter().any(|signature| bytes.starts_with(signature))
 }
 
-/// Removes the header from a connection of `proxy`, and returns the client's address. That is the proxy's own, unless the
-/// header names another.
+/// Removes the header from a connection of `proxy`, and returns the client. That is the proxy itself, unless the header names
+/// another.
 pub(super) async fn read_client(
     stream: &mut TcpStream,
-    proxy: IpAddr,
+    proxy: Client,
     failures: &Failures,
-) -> io::Result<IpAddr> {
+) -> io::Result<Client> {
     let mut buffer = vec![0; HEADER_LEN_MAX];
     loop {
         // Peeking leaves what follows the header to TLS or HTTP.
@@ -70,16 +90,18 @@ pub(super) async fn read_client(
         }
 
         match parse(&buffer[..peeked_len]) {
-            Opening::Header { client, len } => {
+            Opening::Header { client, has_tls, len } => {
                 stream.read_exact(&mut buffer[..len]).await?;
-                return Ok(client.unwrap_or(proxy));
+                let address = client.unwrap_or(proxy.address);
+                return Ok(Client { address, uses_https: has_tls || proxy.uses_https });
             }
             Opening::NoHeader => return Ok(proxy),
             // The socket stays readable after a peek, so there is no event to wait for.
             Opening::Incomplete => tokio::time::sleep(PROXY_HEADER_POLL).await,
             Opening::Invalid => {
-                let cause = format!("{proxy} has sent an invalid header of the PROXY protocol");
-                failures.record_connection(&Failure::new(FailureReason::InvalidRequest, &cause), proxy);
+                let cause = format!("{} has sent an invalid header of the PROXY protocol", proxy.address);
+                failures
+                    .record_connection(&Failure::new(FailureReason::InvalidRequest, &cause), proxy.address);
                 return Err(io::Error::other(cause));
             }
         }
@@ -92,10 +114,11 @@ fn parse(bytes: &[u8]) -> Opening {
         return if may_become_one { Opening::Incomplete } else { Opening::NoHeader };
     }
 
-    match ProxyHeader::parse(bytes, ParseConfig { include_tlvs: false, ..ParseConfig::default() }) {
+    match ProxyHeader::parse(bytes, ParseConfig::default()) {
         Ok((header, len)) => {
             let client = header.proxied_address().map(|address| address.source.ip().to_canonical());
-            Opening::Header { client, len }
+            let has_tls = header.ssl().is_some_and(|ssl| ssl.client_ssl());
+            Opening::Header { client, has_tls, len }
         }
         Err(proxy_header::Error::BufferTooShort) if bytes.len() < HEADER_LEN_MAX => Opening::Incomplete,
         Err(_) => Opening::Invalid,
@@ -129,7 +152,17 @@ mod tests {
             }
             let client = client.map(|text| text.parse().expect("an address"));
             let with_request = [&header[..], b"GET / HTTP/1.1\r\n"].concat();
-            assert_eq!(parse(&with_request), Opening::Header { client, len: header.len() });
+            assert_eq!(parse(&with_request), Opening::Header { client, has_tls: false, len: header.len() });
+        }
+    }
+
+    #[test]
+    fn ssl_extension_tells_whether_the_client_uses_tls() {
+        let addresses = [192, 0, 2, 1, 10, 0, 0, 1, 0, 1, 0, 80];
+        for (client_flags, expected) in [(0b001, true), (0b111, true), (0, false)] {
+            let extensions = [0x04, 0, 1, 0, 0x20, 0, 5, client_flags, 0, 0, 0, 0];
+            let header = version_2(0x21, 0x11, &[addresses, extensions].concat());
+            assert!(matches!(parse(&header), Opening::Header { has_tls, .. } if has_tls == expected));
         }
     }
 

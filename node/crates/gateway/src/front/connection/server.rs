@@ -6,7 +6,7 @@ use super::handshakes::HandshakeQueue;
 use super::long_lived::LentSocket;
 use super::partial_head::HeadTracker;
 use super::socket::{SendTimeoutStream, Socket};
-use super::table::{ConnectionHandle, ConnectionPermit, ConnectionTable, RequestGuard};
+use super::table::{ConnectionHandle, ConnectionPermit, ConnectionTable, RequestGuard, TlsEnd};
 use super::{CloseUnanswered, fast_path, http_2, long_lived, proxy_protocol};
 use crate::failures::{Failure, FailureReason, Failures};
 use crate::timers::{PARTIAL_REQUEST_TIMEOUT, PORT_CLOSE_GRACE};
@@ -118,10 +118,16 @@ where
     pub(super) async fn serve_connection(
         self: Arc<Self>,
         stream: TcpStream,
-        from: IpAddr,
+        client: proxy_protocol::Client,
         permit: ConnectionPermit,
     ) {
-        let handle = permit.handle(self.tls.is_some());
+        let from = client.address;
+        let tls_end = match (&self.tls, client.uses_https) {
+            (Some(_), _) => Some(TlsEnd::Node),
+            (None, true) => Some(TlsEnd::Balancer),
+            (None, false) => None,
+        };
+        let handle = permit.handle(tls_end);
         let evicted = permit.must_close();
         let limits = self.table.limits();
         // A request that arrives while this node is paused is not late.

@@ -10,7 +10,7 @@
 mod guards;
 
 pub(crate) use guards::RequestGuard;
-pub(in crate::front) use guards::{ConnectionHandle, ConnectionPermit, RequestWatch};
+pub(in crate::front) use guards::{ConnectionHandle, ConnectionPermit, RequestWatch, TlsEnd};
 
 use super::accept_queue::Vacancies;
 use crate::timers::EVICTED_READ_GRACE;

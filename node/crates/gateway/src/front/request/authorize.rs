@@ -132,7 +132,7 @@ pub(in crate::front) fn request_origin<'a>(request: &'a Request, guard: &Request
     let host_header = request.headers.get(header::HOST).and_then(|host| host.to_str().ok());
     let forwarded = RequestOrigin::from_headers(&request.headers);
     RequestOrigin {
-        scheme: if guard.is_tls() { "https" } else { forwarded.scheme },
+        scheme: if guard.is_https() { "https" } else { forwarded.scheme },
         host: forwarded.host.or(host_header).or(authority),
         ..forwarded
     }

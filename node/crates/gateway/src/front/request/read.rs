@@ -231,7 +231,7 @@ impl Front {
         let Request { uri, headers, .. } = request;
         let api_key = self.auth.take_api_key(route, headers);
         strip_hop_by_hop(headers);
-        forwarded::set_headers(headers, uri, guard.is_tls(), from);
+        forwarded::set_headers(headers, uri, guard.is_https(), from);
 
         let identity = authenticated.and_then(|authenticated| authenticated.identity.as_deref());
         // The seal only limits where a client may use a token. Servers that get the token need the issuer's.

@@ -48,13 +48,13 @@ impl ConnectionPermit {
     }
 
     /// Returns a handle for registering the connection's requests.
-    pub(in crate::front) fn handle(&self, is_tls: bool) -> ConnectionHandle {
+    pub(in crate::front) fn handle(&self, tls_end: Option<TlsEnd>) -> ConnectionHandle {
         let Self { table, id, connection } = self;
         ConnectionHandle(Arc::new(HandleInner {
             table: table.clone(),
             id: *id,
             connection: connection.clone(),
-            is_tls,
+            tls_end,
             login: OnceLock::new(),
         }))
     }
@@ -70,6 +70,13 @@ impl Drop for ConnectionPermit {
     }
 }
 
+/// Where a client's TLS ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::front) enum TlsEnd {
+    Node,
+    Balancer,
+}
+
 /// Registers the requests of a connection. Cloning it per request leaves the table's reference count alone, which all
 /// cores would contend on.
 #[derive(Clone, Debug)]
@@ -80,7 +87,7 @@ struct HandleInner {
     table: Arc<ConnectionTable>,
     id: u64,
     connection: Arc<ConnectionState>,
-    is_tls: bool,
+    tls_end: Option<TlsEnd>,
     /// The id of the connection's login, and the channel that closes with the connection.
     login: OnceLock<(u64, watch::Sender<()>)>,
 }
@@ -199,8 +206,14 @@ impl RequestGuard {
         self.0.handle.0.connection.in_flight.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Returns whether the client has checked this node's own certificate, which proves the request's host.
     pub(in crate::front) fn is_tls(&self) -> bool {
-        self.0.handle.0.is_tls
+        self.0.handle.0.tls_end == Some(TlsEnd::Node)
+    }
+
+    /// Returns whether the client has called an `https` URL, as far as the connection tells.
+    pub(in crate::front) fn is_https(&self) -> bool {
+        self.0.handle.0.tls_end.is_some()
     }
 
     pub(in crate::front) fn limits(&self) -> Limits {

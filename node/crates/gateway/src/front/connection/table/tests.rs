@@ -31,7 +31,7 @@ fn from(last: u8) -> IpAddr {
 
 /// Starts a complete request on the connection.
 fn request(permit: &ConnectionPermit) -> RequestGuard {
-    let guard = permit.handle(false).begin_request();
+    let guard = permit.handle(None).begin_request();
     guard.mark_complete().expect("a slot");
     guard
 }
@@ -102,7 +102,7 @@ async fn evicted_connection_is_readmitted_if_possible() {
     let first = request(&one); // takes the slot of the second, which has sent no request
     assert!(is_evicted(&two) && !is_evicted(&three));
     let _third = request(&three);
-    let second = two.handle(false).begin_request();
+    let second = two.handle(None).begin_request();
     assert_eq!(second.mark_complete(), Err(LimitReached::Node), "two are being served");
     drop((first, second));
     let _second = request(&two);
@@ -132,7 +132,7 @@ async fn slow_clients_are_evicted_before_idle_connections() {
 async fn a_complete_request_protects_its_connection_from_eviction() {
     let table = ConnectionTable::new(limits(1, None));
     let permit = table.admit(from(1)).expect("a free slot");
-    let guard = permit.handle(false).begin_request();
+    let guard = permit.handle(None).begin_request();
     guard.mark_complete().expect("the connection's slot");
     assert_eq!(table.admit(from(2)).err(), Some(LimitReached::Node));
     assert!(!is_evicted(&permit));
@@ -141,11 +141,11 @@ async fn a_complete_request_protects_its_connection_from_eviction() {
 #[tokio::test(start_paused = true)]
 async fn client_evicted_mid_request_gets_the_reason() {
     let table = ConnectionTable::new(limits(1, None));
-    let [silent, sending] = [1, 2].map(|last| table.reject(from(last), LimitReached::Client).handle(false));
+    let [silent, sending] = [1, 2].map(|last| table.reject(from(last), LimitReached::Client).handle(None));
     assert_eq!(sending.limit_to_report(), None, "the permit was dropped");
     let permits = [1, 2].map(|last| table.reject(from(last), LimitReached::Client));
-    let _half = permits[1].handle(false).begin_request();
-    let reported = permits.each_ref().map(|permit| permit.handle(false).limit_to_report());
+    let _half = permits[1].handle(None).begin_request();
+    let reported = permits.each_ref().map(|permit| permit.handle(None).limit_to_report());
     assert_eq!(reported, [None, Some(LimitReached::Client)]);
     drop(silent);
 }
@@ -206,6 +206,6 @@ async fn only_served_clients_free_an_accept_slot() {
     assert!(!leaves_vacancy(impatient));
 
     let rejected = table.reject(from(1), LimitReached::Node);
-    rejected.handle(false).begin_request().mark_answered();
+    rejected.handle(None).begin_request().mark_answered();
     assert!(!leaves_vacancy(rejected));
 }
