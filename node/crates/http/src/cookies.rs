@@ -6,7 +6,7 @@
 
 mod parse;
 
-pub use parse::{SentCookie, issued_value, retain_sent, sent, sent_value};
+pub use parse::{IssuedCookie, SentCookie, issued, issued_value, retain_sent, sent, sent_value};
 
 use super::headers::{FieldValue, Headers};
 use cookie::Cookie;

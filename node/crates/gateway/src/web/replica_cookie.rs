@@ -3,13 +3,21 @@
 //! Each route has a cookie of its own, and adopts another route's if that names one of its servers. The value is a sealed
 //! [`ReplicaCookie`]. On a route with a named cookie, a dot and a digest of the application's id follow, which show whether
 //! the client has got another id elsewhere since.
+//!
+//! That cookie goes only to the host that has set it. If a cookie of the application has a wider [`Scope`], the client also
+//! gets a copy with that scope, which then counts. The first cookie stays, because a browser may refuse the wider scope.
+//! A copy has its own name, and its value ends with another dot and the scope.
+
+mod scope;
 
 use hyper::header::{CACHE_CONTROL, HeaderValue};
 use proto::id::{ReplicaCookie, ReplicaPlace, RouteId, SealKeys};
 use ringway_decisions::ring::Position;
 use ringway_http::headers::{Headers, name};
 use ringway_http::{cookies, forwarded};
+use scope::Scope;
 use smallvec::SmallVec;
+use std::cmp::Reverse;
 
 const NAME_PREFIX: &str = "ringway-replica-";
 /// Caches that know a header with one of these endings ignore `Cache-Control`.
@@ -26,7 +34,7 @@ impl From<Position> for KeyDigest {
 }
 
 /// A cookie that this cluster has issued.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Presented {
     /// The number in the cookie's name.
     number: u32,
@@ -34,14 +42,17 @@ pub(super) struct Presented {
     pub(super) secret: usize,
     pub(super) content: ReplicaCookie,
     pub(super) key: Option<KeyDigest>,
+    /// `None` for the cookie of the host.
+    scope: Option<Scope>,
 }
 
 /// This cluster's cookies in one request.
 #[derive(Debug)]
 pub(super) struct ReplicaCookies {
-    /// The number in the name of the route's own cookie.
+    /// The number in the name of the route's own cookie for the host.
     own_number: u32,
-    is_https: bool,
+    host_scope: Scope,
+    /// The widest scope first.
     all: SmallVec<Presented, 2>,
 }
 
@@ -50,18 +61,20 @@ impl ReplicaCookies {
         // A response without TLS can't replace a `Secure` cookie, so each scheme has its own name.
         let is_https = forwarded::is_https(request);
         let own_number = keys.cookie_name_salt() ^ route.0 ^ u32::from(is_https);
-        let all = cookies::sent(request).filter_map(|cookie| {
+        let mut all = SmallVec::from_iter(cookies::sent(request).filter_map(|cookie| {
             let number = name_number(cookie.name)?;
-            let mut parts = cookie.value.splitn(2, |byte| *byte == b'.');
+            let mut parts = cookie.value.splitn(3, |byte| *byte == b'.');
             let (content, secret) = keys.open_replica_cookie(parts.next()?)?;
-            Some(Presented { number, secret, content, key: parts.next().and_then(parse_hex).map(KeyDigest) })
-        });
-        Self { own_number, is_https, all: all.collect() }
+            let key = parts.next().and_then(parse_hex).map(KeyDigest);
+            Some(Presented { number, secret, content, key, scope: parts.next().and_then(Scope::decode) })
+        }));
+        all.sort_by_key(|presented| Reverse(presented.scope.as_ref().map(Scope::width)));
+        Self { own_number, host_scope: Scope::of_host(is_https), all }
     }
 
     /// Returns the route's own cookie, or else another route's that names a server of this route.
     pub(super) fn choose(&self, has_server: impl Fn(ReplicaPlace) -> bool) -> Option<Presented> {
-        self.own().or_else(|| self.all.iter().find(|other| has_server(other.content.place))).copied()
+        self.own().next().or_else(|| self.all.iter().find(|other| has_server(other.content.place))).cloned()
     }
 
     /// Removes these cookies from a request to the application. Those of another cluster stay.
@@ -75,39 +88,72 @@ impl ReplicaCookies {
         });
     }
 
-    /// Sets the route's cookie, unless the client has it already. `former` is the cookie that the request has followed.
+    /// Sets the route's cookies, unless the client has them already. `former` is the place that the request has followed.
+    /// `session_cookie` names the application's cookie that identifies a session, if the route knows it.
     pub(super) fn update(
         &self,
         response: &mut Headers,
-        former: Option<Presented>,
-        content: ReplicaCookie,
-        key: Option<KeyDigest>,
+        former: Option<ReplicaPlace>,
+        (content, key): (ReplicaCookie, Option<KeyDigest>),
+        session_cookie: Option<&str>,
         keys: &SealKeys,
     ) {
         let is_current = |own: &Presented| own.content.place.is_same_server(content.place) && own.key == key;
-        if self.own().is_some_and(is_current) {
+        let mut due = self.needed_scopes(response, session_cookie);
+        due.retain(|scope| !self.own().any(|own| own.scope == *scope && is_current(own)));
+        if due.is_empty() {
             return;
         }
 
         let sealed = keys.seal_replica_cookie(content);
-        let digest = key.map(|KeyDigest(digest)| format!(".{digest:08x}")).unwrap_or_default();
-        // Frames and logins at other sites need `SameSite=None`, which browsers accept only with `Secure`.
-        let attributes = if self.is_https { "; Secure; SameSite=None" } else { "" };
-        set_cookie(response, self.own_number, format_args!("{sealed}{digest}; Path=/; HttpOnly{attributes}"));
+        let digest = key.map(|KeyDigest(digest)| format!("{digest:08x}")).unwrap_or_default();
+        for scope in due.iter().map(Option::as_ref) {
+            let value = format!("{sealed}.{digest}.{}", scope.map(Scope::encode).unwrap_or_default());
+            self.set_cookie(response, self.number_for(scope), scope, value.trim_end_matches('.'));
+        }
 
         // The application's other routes must not return to the former replica, and adopt the new cookie instead.
-        let left =
-            former.map(|former| former.content.place).filter(|left| !left.is_same_server(content.place));
-        for other in self.all.iter().filter(|other| other.number != self.own_number) {
+        let left = former.filter(|left| !left.is_same_server(content.place));
+        for other in self.all.iter().filter(|other| !self.is_own(other)) {
             if left.is_some_and(|left| left.is_same_server(other.content.place)) {
-                set_cookie(response, other.number, format_args!("; Path=/; Max-Age=0"));
+                self.set_cookie(response, other.number, other.scope.as_ref(), "; Max-Age=0");
             }
         }
         make_private(response);
     }
 
-    fn own(&self) -> Option<&Presented> {
-        self.all.iter().find(|presented| presented.number == self.own_number)
+    /// Returns the scopes in which the client needs a cookie: the host's, those that it has, and those of the response.
+    fn needed_scopes(&self, response: &Headers, session_cookie: Option<&str>) -> SmallVec<Option<Scope>, 2> {
+        let issued = cookies::issued(response)
+            .filter(|cookie| session_cookie.is_none_or(|name| name == cookie.name()))
+            .filter(|cookie| !is_own_cookie(cookie.name().as_bytes()))
+            .map(|cookie| self.host_scope.widened_to(&cookie))
+            .filter(|scope| *scope != self.host_scope);
+
+        let mut scopes = SmallVec::from([None]);
+        for scope in self.own().map(|own| own.scope.clone()).chain(issued.map(Some)) {
+            if !scopes.contains(&scope) {
+                scopes.push(scope);
+            }
+        }
+        scopes
+    }
+
+    fn own(&self) -> impl Iterator<Item = &Presented> {
+        self.all.iter().filter(|presented| self.is_own(presented))
+    }
+
+    fn is_own(&self, presented: &Presented) -> bool {
+        presented.number == self.number_for(presented.scope.as_ref())
+    }
+
+    fn number_for(&self, scope: Option<&Scope>) -> u32 {
+        self.own_number ^ scope.map_or(0, Scope::number)
+    }
+
+    fn set_cookie(&self, response: &mut Headers, number: u32, scope: Option<&Scope>, value: &str) {
+        let line = format!("{NAME_PREFIX}{number:08x}={value}{}", scope.unwrap_or(&self.host_scope));
+        response.append(name::SET_COOKIE, HeaderValue::try_from(line).expect("the line is printable ASCII"));
     }
 }
 
@@ -128,11 +174,6 @@ fn name_number(name: &[u8]) -> Option<u32> {
 
 fn parse_hex(digits: &[u8]) -> Option<u32> {
     u32::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()
-}
-
-fn set_cookie(response: &mut Headers, number: u32, rest: std::fmt::Arguments<'_>) {
-    let line = HeaderValue::from_bytes(format!("{NAME_PREFIX}{number:08x}={rest}").as_bytes());
-    response.append(name::SET_COOKIE, line.expect("the line is printable ASCII"));
 }
 
 /// Keeps a response out of shared caches, which would send all their clients to one replica.

@@ -50,7 +50,7 @@ impl<'a> Visit<'a> {
             cookie = cookies.choose(|place| backend.replicas.at_place(place).is_some());
         }
         // A browser keeps a replaced cookie, which must not count as a use of its secret.
-        if let Some(followed) = cookie {
+        if let Some(followed) = &cookie {
             keys.count_id_opened_with_secret(followed.secret);
         }
         Self { web, request, backend, cookies, cookie }
@@ -61,13 +61,14 @@ impl<'a> Visit<'a> {
     }
 
     pub(crate) fn cookie_place(&self) -> Option<ReplicaPlace> {
-        self.cookie.map(|cookie| cookie.content.place)
+        self.cookie.as_ref().map(|cookie| cookie.content.place)
     }
 
     /// Returns whether the application's id is another than the one with which Ringway's cookie was set. Another replica may
     /// have issued that id, to a parallel request or at another route.
     pub(crate) fn has_newer_id(&self) -> bool {
-        self.named_cookie().is_some_and(|id| self.cookie.is_none_or(|cookie| cookie.key != Some(id.into())))
+        self.named_cookie()
+            .is_some_and(|id| self.cookie.as_ref().is_none_or(|cookie| cookie.key != Some(id.into())))
     }
 
     pub(crate) async fn look_up(&self) -> Lookup {
@@ -123,16 +124,18 @@ impl<'a> Visit<'a> {
     }
 
     fn named_cookie(&self) -> Option<Position> {
-        self.key().filter(|_| self.has_cookie_affinity())
+        self.key().filter(|_| self.cookie_name().is_some())
     }
 
-    fn has_cookie_affinity(&self) -> bool {
-        matches!(self.request.route.key, Some(AffinityKey::Cookie(_)))
+    /// Returns the name of the application's cookie, if the route names one.
+    fn cookie_name(&self) -> Option<&str> {
+        let Some(AffinityKey::Cookie(name)) = &self.request.route.key else { return None };
+        Some(name)
     }
 
     /// Returns the number that identifies a client with a session.
     fn visitor(&self) -> Option<u64> {
-        self.cookie.map(|cookie| cookie.content.visitor).or(self.key().map(|key| key.0))
+        self.cookie.as_ref().map(|cookie| cookie.content.visitor).or(self.key().map(|key| key.0))
     }
 
     fn count_at(&self, replica: &Replica) {
@@ -151,13 +154,15 @@ impl<'a> Visit<'a> {
 
     fn update_cookie(&self, response: &mut Headers, place: ReplicaPlace) {
         let mut key = None;
-        if self.has_cookie_affinity() {
+        if self.cookie_name().is_some() {
             let id = issued_position(&self.request.route, response).or(self.key());
-            key = id.map(KeyDigest::from).or(self.cookie.and_then(|cookie| cookie.key));
+            key = id.map(KeyDigest::from).or(self.cookie.as_ref().and_then(|cookie| cookie.key));
         }
         let new_visitor = || xxh3_64(&self.request.uid.to_le_bytes());
-        let visitor = self.cookie.map(|cookie| cookie.content.visitor).or(self.named_cookie().map(|id| id.0));
+        let visitor =
+            self.cookie.as_ref().map(|cookie| cookie.content.visitor).or(self.named_cookie().map(|id| id.0));
         let content = ReplicaCookie { visitor: visitor.unwrap_or_else(new_visitor), place };
-        self.cookies.update(response, self.cookie, content, key, &self.web.cluster.seal_keys());
+        let keys = self.web.cluster.seal_keys();
+        self.cookies.update(response, self.cookie_place(), (content, key), self.cookie_name(), &keys);
     }
 }

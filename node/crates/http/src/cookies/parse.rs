@@ -1,8 +1,8 @@
 //! The only parser of `Cookie` and `Set-Cookie` headers.
 
 use crate::headers::{FieldValue, Headers, name};
-use cookie::Cookie;
 use cookie::time::OffsetDateTime;
+use cookie::{Cookie, SameSite};
 use hyper::header::HeaderValue;
 use std::borrow::Cow;
 
@@ -33,14 +33,39 @@ pub fn retain_sent(request: &mut Headers, keep: impl Fn(&SentCookie<'_>) -> bool
     }
 }
 
-/// Returns the value that a response gives a cookie. A deletion gives none: it may be meant for another path.
+/// A cookie that a response sets.
+#[derive(Debug)]
+pub struct IssuedCookie<'a>(Cookie<'a>);
+
+impl IssuedCookie<'_> {
+    pub fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    /// Returns the domain without a leading dot.
+    pub fn domain(&self) -> Option<&str> {
+        self.0.domain()
+    }
+
+    pub fn is_partitioned(&self) -> bool {
+        self.0.partitioned() == Some(true)
+    }
+
+    /// Returns whether browsers send the cookie from other sites' pages. They accept that only with `Secure`.
+    pub fn is_cross_site(&self) -> bool {
+        self.0.same_site() == Some(SameSite::None) && self.0.secure() == Some(true)
+    }
+}
+
+/// Returns the cookies that a response sets. A deletion sets none: it may be meant for another path.
+pub fn issued(response: &Headers) -> impl Iterator<Item = IssuedCookie<'_>> {
+    let cookies = response.get_all(name::SET_COOKIE).filter_map(parse_set_cookie);
+    cookies.filter(|cookie| !is_deletion(cookie) && !cookie.value().is_empty()).map(IssuedCookie)
+}
+
+/// Returns the value that a response [gives](issued) a cookie.
 pub fn issued_value(response: &Headers, name: &str) -> Option<String> {
-    let named = response.get_all(name::SET_COOKIE).filter(|line| {
-        let first = split(line).next();
-        first.is_some_and(|cookie| cookie.name == name.as_bytes())
-    });
-    let issued = named.filter_map(parse_set_cookie).filter(|cookie| !is_deletion(cookie));
-    issued.filter(|cookie| !cookie.value().is_empty()).last().map(|cookie| cookie.value().to_owned())
+    issued(response).filter(|cookie| cookie.name() == name).last().map(|cookie| cookie.0.value().to_owned())
 }
 
 pub(super) fn split(line: &FieldValue) -> impl Iterator<Item = SentCookie<'_>> {
