@@ -310,6 +310,7 @@ async fn failing_replica_keeps_its_clients_until_it_hangs() {
     visitor.assert_stays_at(&replicas[0], &cluster).await;
 
     replicas[0].set_health(Health::Hangs);
+    let hang_began = std::time::Instant::now();
     wait_until("all nodes get no answer", TIMEOUT, async || {
         let row = upstream_row(&cluster, &replicas[0]).await;
         row["nodes"]
@@ -320,6 +321,10 @@ async fn failing_replica_keeps_its_clients_until_it_hangs() {
     })
     .await;
     visitor.assert_stays_at(&replicas[1], &cluster).await;
+    assert!(
+        hang_began.elapsed() >= Duration::from_secs(12),
+        "HAProxy's default checks would have waited longer"
+    );
 }
 
 #[tokio::test]

@@ -7,6 +7,15 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+/// Whether a health check has got any status.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CheckAnswer {
+    Given,
+    /// The connection has failed, as behind a port forwarder whose server has ended.
+    Broken,
+    Overdue,
+}
+
 /// Checks the replicas periodically, until `replicas` returns `None`.
 pub(super) async fn run_health_checks(path: String, replicas: impl Fn() -> Option<Vec<Arc<Replica>>>) {
     while let Some(replicas) = replicas() {
@@ -22,7 +31,11 @@ pub(super) async fn run_health_checks(path: String, replicas: impl Fn() -> Optio
 pub(super) async fn check(replica: &Replica, path: &str) {
     let Some(http) = replica.http() else { return };
     let result = timeout(HEALTH_CHECK_TIMEOUT, http.get(path)).await;
-    replica.set_mute(!matches!(result, Ok(Ok(_))));
+    replica.record_check_answer(match result {
+        Ok(Ok(_)) => CheckAnswer::Given,
+        Ok(Err(_)) => CheckAnswer::Broken,
+        Err(_) => CheckAnswer::Overdue,
+    });
     let failure = match result {
         Ok(Ok(status)) if status.as_u16() < 400 => None,
         Ok(Ok(status)) => Some(format!("its health check {path} answers {status}")),

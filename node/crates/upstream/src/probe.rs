@@ -3,6 +3,7 @@
 use super::Replica;
 use super::health_check::check;
 use super::reachability::is_local_resource_error;
+use crate::timers::{PAUSE_PROBE_INTERVAL, PAUSE_TIME_MAX};
 use ringway_os::clock;
 use std::io::{self, ErrorKind};
 
@@ -19,6 +20,19 @@ pub enum ProbeResult {
 }
 
 impl Replica {
+    /// Like [`Self::probe`], but waits for a silent replica that may only be paused, as by a garbage collection.
+    pub async fn probe_through_pause(&self) -> ProbeResult {
+        loop {
+            let result = self.probe().await;
+            let may_be_paused =
+                self.silent_since().is_some_and(|since| clock::now() < since + PAUSE_TIME_MAX);
+            if result != ProbeResult::Silent || !may_be_paused {
+                return result;
+            }
+            tokio::time::sleep(PAUSE_PROBE_INTERVAL).await;
+        }
+    }
+
     /// Connects to the replica, and updates its health.
     pub async fn probe(&self) -> ProbeResult {
         let Some(http) = self.http() else { return ProbeResult::Untested };

@@ -2,6 +2,7 @@
 //! chosen.
 
 use super::discovery::is_host_name;
+use super::health_check::CheckAnswer;
 use super::http::HttpClient;
 use super::http::credentials::Credentials;
 use super::http::dial::{ResolvedAddress, is_proxied, proxy_hint};
@@ -62,6 +63,8 @@ pub struct Replica {
     fails_health_check: AtomicBool,
     /// Whether the last health check got no answer at all.
     is_mute: AtomicBool,
+    /// The time of the first health check that has timed out since the last one that has not.
+    hangs_since: AtomicU64,
     /// Set while the last conclusive response showed a broken or misconfigured server: when the replica is due for a trial.
     faulty_until: AtomicU64,
     /// The hash of the client's token that has got the latest server error, until a success.
@@ -142,6 +145,7 @@ impl Replica {
             cooldown_until: AtomicU64::new(0),
             fails_health_check: AtomicBool::new(false),
             is_mute: AtomicBool::new(false),
+            hangs_since: AtomicU64::new(0),
             faulty_until: AtomicU64::new(0),
             failed_token: AtomicU64::new(0),
             lost_session_at: AtomicU64::new(0),
@@ -178,7 +182,7 @@ impl Replica {
         self.weight.store(server.settings.weight, Ordering::Relaxed);
         self.health_path.store(server.settings.health_check.clone().map(Arc::new));
         if server.settings.health_check.is_none() {
-            self.set_mute(false);
+            self.record_check_answer(CheckAnswer::Given);
             self.record_health_check(true);
         }
         if server.settings.account.is_some() {
@@ -445,8 +449,19 @@ impl Replica {
         self.is_mute.load(Ordering::Relaxed)
     }
 
-    pub(super) fn set_mute(&self, is_mute: bool) {
-        self.is_mute.store(is_mute, Ordering::Relaxed);
+    pub(super) fn record_check_answer(&self, answer: CheckAnswer) {
+        self.is_mute.store(answer != CheckAnswer::Given, Ordering::Relaxed);
+        if answer == CheckAnswer::Overdue {
+            let _ = self.hangs_since.compare_exchange(0, clock::now(), Ordering::Relaxed, Ordering::Relaxed);
+        } else {
+            self.hangs_since.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the time of the first connection or health check that has got no reaction, since the last reaction.
+    pub(super) fn silent_since(&self) -> Option<Ms> {
+        let times = [&self.unreachable_since, &self.hangs_since].map(|since| since.load(Ordering::Relaxed));
+        times.into_iter().filter(|since| *since != 0).min()
     }
 
     /// Returns whether a request would probably get an answer, which may be an error.

@@ -22,6 +22,11 @@ pub(crate) const RESOLVE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The pause between health checks, and the time that a server has for each.
 pub(crate) const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a replica keeps its clients after its first unanswered check or connection, which has itself waited for 3 s or
+/// more. HAProxy's default checks move the clients of a paused server after 10 to 12 s.
+pub(crate) const PAUSE_TIME_MAX: proto::wire::Ms = 10_000;
+/// The pause between two probes in that time, for attempts that fail at once.
+pub(crate) const PAUSE_PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// How often a replica that is no longer listed is probed.
 pub(crate) const UNLISTED_PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// Probe timeout, long enough for one lost SYN.

@@ -101,7 +101,7 @@ impl Surveys {
         if backend.must_leave(&replica) {
             return Some(Finding::Refuses);
         }
-        match replica.probe().await {
+        match replica.probe_through_pause().await {
             ProbeResult::Answers => Some(Finding::Answers {
                 tag: replica.tag().0,
                 upstream: replica.upstream.name().to_string(),
