@@ -21,6 +21,7 @@ mod server;
 mod tests;
 mod toml_text;
 mod values;
+mod windows;
 
 use crate::merge::MEMBERS_MAX;
 pub use error::ImportError;

@@ -46,8 +46,14 @@ pub(super) enum SkipReason {
     Transport(String),
     #[error("it has no command and no url")]
     NoCommand,
-    #[error("its command is for Windows")]
-    WindowsCommand,
+    #[error(
+        "its command needs {0} of Windows: write the program and its arguments alone, and variables under env"
+    )]
+    WindowsShell(String),
+    #[error("{0} has a path of Windows: write the path that it has on the nodes")]
+    WindowsPath(String),
+    #[error("{0} has a %NAME% of Windows: write ${{env:NAME}}, or ${{userHome}} for %USERPROFILE%")]
+    WindowsVariable(String),
     #[error("it has no url")]
     NoUrl,
     #[error(transparent)]

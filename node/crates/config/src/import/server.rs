@@ -5,7 +5,7 @@ use super::entry::Entry;
 use super::error::SkipReason;
 use super::toml_text::{format_value, toml_line};
 use super::values::{Converter, Dialect};
-use super::{browsers, codex, grants, home, known_servers, project};
+use super::{browsers, codex, grants, home, known_servers, project, windows};
 use crate::UpstreamUrl;
 use crate::server_settings::is_reserved_header;
 use crate::template::{Segment, Template};
@@ -77,29 +77,14 @@ fn command_words(entry: &mut Entry, converter: &mut Converter<'_>) -> Result<Vec
         words = line.split_whitespace().map(str::to_owned).collect();
     }
 
-    let program = words.first().filter(|word| !word.is_empty()).ok_or(SkipReason::NoCommand)?;
-    let program = program.to_ascii_lowercase();
-    if ["cmd", "powershell", "wsl"].contains(&program.as_str())
-        || [".exe", ".cmd", ".bat"].iter().any(|suffix| program.ends_with(suffix))
-        || words.iter().any(|word| has_windows_path(word))
-    {
-        return Err(SkipReason::WindowsCommand);
+    if words.first().is_none_or(String::is_empty) {
+        return Err(SkipReason::NoCommand);
     }
+    let words = windows::command(&words, converter)?;
     if words.iter().any(|word| word.split('@').next() == Some("mcp-remote")) {
         converter.note("mcp-remote only relays: its URL could be this route's upstream.");
     }
     Ok(words)
-}
-
-/// Finds a path with a drive letter, also as the value of an option, as in `type=bind,src=C:\data`.
-fn has_windows_path(word: &str) -> bool {
-    word.split(['=', ',']).any(|part| match part.trim_start_matches(['"', '\'']).as_bytes() {
-        [drive, b':', b'\\', ..] => drive.is_ascii_alphabetic(),
-        [_, b':', b'/', b'/', ..] => false, // a URL
-        // `v:/data` may be a volume's name and its mount point.
-        [drive, b':', b'/', ..] => drive.is_ascii_uppercase() || *drive == b'c',
-        _ => false,
-    })
 }
 
 fn command(entry: &mut Entry, converter: &mut Converter<'_>) -> Result<String, SkipReason> {
@@ -153,7 +138,7 @@ fn choose_cwd(
 
 fn read_command(entry: &mut Entry, converter: &mut Converter<'_>) -> Result<Command, SkipReason> {
     let words = command_words(entry, converter)?;
-    let variables = entry.pairs(&["env", "environment"])?;
+    let variables = windows::variables(entry.pairs(&["env", "environment"])?, converter)?;
     let is_codex = converter.dialect == Dialect::Codex;
     let passed_env = if is_codex { codex::forwarded_variables(entry, &variables)? } else { Vec::new() };
     let mut env = BTreeMap::new();
@@ -161,9 +146,10 @@ fn read_command(entry: &mut Entry, converter: &mut Converter<'_>) -> Result<Comm
         env.insert(name.clone(), converter.convert_named(name, value)?.1);
     }
 
-    let cwd = entry.string(&["cwd"])?.map(|cwd| converter.convert_path(&cwd)).transpose()?;
+    let mut read_path = |key, path: String| converter.convert_path(&windows::value(key, &path)?);
+    let cwd = entry.string(&["cwd"])?.map(|cwd| read_path("cwd", cwd)).transpose()?;
     let env_file = entry.string(&["envFile"])?.filter(|path| !path.is_empty());
-    let env_file = env_file.map(|path| converter.convert_path(&path)).transpose()?;
+    let env_file = env_file.map(|path| read_path("envFile", path)).transpose()?;
 
     // Keep references to the entry's own `env` as text: a shell or mcp-remote expands them, and the node lacks these
     // variables.

@@ -4,6 +4,7 @@ mod codex;
 mod existing;
 mod projects;
 mod teams;
+mod windows;
 
 use super::*;
 use crate::{Flags, Upstream, load};
@@ -150,9 +151,6 @@ fn skipped_servers_are_reported_with_a_reason() {
         (json!({ "command": "x", "includeTools": ["a", "b"], "enabledTools": ["a"] }), "enabledTools"),
         (json!({ "command": "x", "sandboxEnabled": true }), "sandbox"),
         (json!({ "command": "x", "excludeTools": { "rm": true } }), "excludeTools"),
-        (json!({ "command": "docker", "args": ["--mount", r"type=bind,src=C:\a,dst=/a"] }), "Windows"),
-        (json!({ "command": "x", "args": ["--dir=D:/a"] }), "Windows"),
-        (json!({ "command": "cmd", "args": ["/c", "x"] }), "Windows"),
         (json!({ "command": "x", "args": ["$${A}"] }), "right before"),
         (json!({ "command": "x", "args": ["${A:-${B}}"] }), "nests"),
         (json!({ "type": "ws", "url": "ws://h" }), "transport"),
