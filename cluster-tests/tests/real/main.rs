@@ -109,6 +109,8 @@ mod setup_commands;
 mod shop;
 mod slow_clients;
 mod slow_responses;
+#[cfg(target_os = "linux")]
+mod static_program;
 mod stdio;
 mod stdio_expiry;
 mod stdio_lifetimes;

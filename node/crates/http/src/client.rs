@@ -12,11 +12,11 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{HOST, HeaderValue, USER_AGENT};
 use hyper::{Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
+use ringway_os::names;
 use ringway_runtime::{BoxFuture, boxed};
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 
 /// Why [`fetch`] has no complete response.
 #[derive(Debug, thiserror::Error)]
@@ -54,7 +54,7 @@ impl Connection {
                 }
                 tunnel => tunnel,
             },
-            None => TcpStream::connect(&address).await,
+            None => names::connect(&address).await,
         };
         let stream = stream.map_err(|error| {
             io::Error::new(io::ErrorKind::NotConnected, format!("{address}: {error}{}", proxy_hint(uri)))

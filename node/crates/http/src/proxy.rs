@@ -152,7 +152,7 @@ impl Proxy {
 
     /// Opens a connection for requests with an absolute URL.
     pub async fn connect_to_forward(&self) -> io::Result<TcpStream> {
-        TcpStream::connect(&self.address).await.map_err(|error| self.explain(&error))
+        ringway_os::names::connect(&self.address).await.map_err(|error| self.explain(&error))
     }
 
     /// Returns the headers to add to a forwarded request. A cache must not give one caller's response to another.
@@ -167,7 +167,7 @@ impl Proxy {
     }
 
     async fn open_tunnel(&self, address: &str) -> io::Result<TcpStream> {
-        let mut stream = TcpStream::connect(&self.address).await?;
+        let mut stream = ringway_os::names::connect(&self.address).await?;
         let mut request = format!("CONNECT {address} HTTP/1.1\r\nHost: {address}\r\n");
         if let Some(Ok(credentials)) = self.authorization.as_ref().map(HeaderValue::to_str) {
             request.push_str(&format!("Proxy-Authorization: {credentials}\r\n"));

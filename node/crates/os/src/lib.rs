@@ -6,6 +6,7 @@ pub mod clock;
 mod condition;
 mod fault;
 pub mod file_watch;
+pub mod names;
 mod random;
 mod replace;
 pub mod sys;

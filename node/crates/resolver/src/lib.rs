@@ -1,40 +1,29 @@
 //! Resolves host names.
 
 mod dns;
+mod one_host;
 
 pub use dns::{DnsAnswer, DnsResolver, Service};
+pub use one_host::OwnIp;
 
 use hickory_resolver::Hosts;
 use hickory_resolver::proto::op::Query;
 use hickory_resolver::proto::rr::{Name, RecordType};
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::pin::Pin;
 
 /// A pending lookup. Boxed, so that it is compiled only in this crate.
 pub type Lookup<'a, T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send + 'a>>;
 
 /// Resolves `host` as the system does (DNS, files, mDNS). Fails with `TimedOut` if no name server responds.
-///
-/// A static build uses only DNS and `/etc/hosts`: for other sources glibc loads the machine's NSS modules, which crash
-/// a program linked with another glibc version.
 pub fn resolve_addresses(host: &str, port: u16) -> Lookup<'_, BTreeSet<SocketAddr>> {
     Box::pin(async move {
-        if !cfg!(target_feature = "crt-static") {
-            let found = tokio::net::lookup_host((host, port)).await;
-            return found.map(BTreeSet::from_iter).map_err(|error| {
-                if is_temporary(&error) { io::Error::new(io::ErrorKind::TimedOut, error) } else { error }
-            });
-        }
-        if let Ok(ip) = host.parse::<IpAddr>() {
-            return Ok(BTreeSet::from([SocketAddr::new(ip, port)]));
-        }
-        if let Some(listed) = lookup_hosts_file(host, port) {
-            return Ok(listed);
-        }
-        let answer = DnsResolver::from_system()?.addresses(host).await?;
-        Ok(answer.records.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
+        let found = ringway_os::names::lookup(host, port).await;
+        found.map(BTreeSet::from_iter).map_err(|error| {
+            if is_temporary(&error) { io::Error::new(io::ErrorKind::TimedOut, error) } else { error }
+        })
     })
 }
 
@@ -74,14 +63,6 @@ mod tests {
     fn parses_names_without_normalizing() {
         for written in ["my_tools", "xn--mnchen-3ya.example", "_mcp._tcp.example.com", "a.b-c.example."] {
             assert_eq!(parse_name(written).expect(written).to_ascii(), written);
-        }
-    }
-
-    #[tokio::test]
-    async fn ip_literal_resolves_to_itself() {
-        for (host, address) in [("10.0.0.1", "10.0.0.1:80"), ("::1", "[::1]:80")] {
-            let address = address.parse().expect("an address");
-            assert_eq!(resolve_addresses(host, 80).await.expect(host), BTreeSet::from([address]));
         }
     }
 

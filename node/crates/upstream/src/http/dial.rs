@@ -18,7 +18,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpStream, UnixStream, lookup_host};
+use tokio::net::{TcpStream, UnixStream};
 
 /// One of the addresses that an upstream's name resolves to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -177,8 +177,8 @@ pub(crate) fn proxy_hint(server: &HttpServer) -> Option<&'static str> {
 
 /// Resolves `name`. The error includes the remedy, because it replaces the replica's last error.
 async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
-    match lookup_host(name).await {
-        Ok(addresses) => Ok(addresses.collect()),
+    match ringway_os::names::lookup_authority(name).await {
+        Ok(addresses) => Ok(addresses),
         Err(error) if is_local_resource_error(&error) => Err(error),
         Err(error) => Err(io::Error::new(error.kind(), format!("{error}; {UNKNOWN_NAME_REMEDY}"))),
     }

@@ -6,7 +6,7 @@ use crate::survey::Gateway;
 use hyper::{Method, Uri};
 use serde::Deserialize;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use tokio::net::{UdpSocket, lookup_host};
+use tokio::net::UdpSocket;
 
 pub(in crate::chaos) struct Binding {
     /// A cookie's value, or the visitor's address.
@@ -63,8 +63,7 @@ async fn locate(admin: &AdminClient, key: &str) -> anyhow::Result<Location> {
 /// Returns the address from which this host reaches `origin`. Connecting a UDP socket sends nothing.
 async fn own_address(origin: &str) -> Option<IpAddr> {
     let uri: Uri = origin.parse().ok()?;
-    let host = uri.host()?.trim_matches(['[', ']']);
-    let node = lookup_host((host, uri.port_u16().unwrap_or(80))).await.ok()?.next()?;
+    let node = *ringway_os::names::lookup(uri.host()?, uri.port_u16().unwrap_or(80)).await.ok()?.first()?;
     let any = if node.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).await.ok()?;
     socket.connect(node).await.ok()?;
