@@ -165,13 +165,24 @@ async fn drain_closes_only_that_nodes_upgraded_connections() {
         open.push(upgrade(&cluster, entry, &key).await.unwrap().0);
     }
     let mut stays = open.pop().unwrap();
-    let status = cluster.drain("a", Duration::from_secs(10)).await.unwrap();
-    assert_eq!(status.code(), Some(0));
-    for mut socket in open {
-        let error = next_message(&mut socket).await.unwrap_err();
-        assert!(matches!(error, Error::Protocol(_) | Error::Io(_)), "not a clean end: {error}");
-        assert_eq!(next_close_reason(&mut ended).await, CloseReason::Lost);
+    let read_to_end = async |mut socket| {
+        let message = next_message(&mut socket).await.unwrap();
+        socket.next().await; // sends the echo
+        message
+    };
+    let (status, messages) = tokio::join!(
+        cluster.drain("a", Duration::from_secs(10)),
+        futures_util::future::join_all(open.into_iter().map(read_to_end))
+    );
+    assert_eq!(status.unwrap().code(), Some(0));
+    let restart = CloseFrame { code: 1_012.into(), reason: "".into() };
+    assert_eq!(messages, [(); 3].map(|()| Message::Close(Some(restart.clone()))));
+    // The client's echo can't reach a server whose own node has left.
+    let mut reasons = Vec::new();
+    for _ in &messages {
+        reasons.push(next_close_reason(&mut ended).await);
     }
+    assert!(reasons.contains(&CloseReason::Closed(Some(restart))), "{reasons:?}");
     stays.send(Message::text("still here")).await.unwrap();
     assert_eq!(next_message(&mut stays).await.unwrap(), Message::text("still here"));
 }

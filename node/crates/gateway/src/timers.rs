@@ -64,6 +64,8 @@ pub(crate) const DISCARDING_TIME_MAX: Duration = Duration::from_secs(5);
 /// Time for the client to close after the upstream has closed its half, and for a plain HTTP server to send something
 /// after the client has. Matches Linux's `tcp_fin_timeout`.
 pub(crate) const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time for a WebSocket's frame in progress and its closing handshake, when a drain ends it.
+pub(crate) const WEBSOCKET_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// No request overtakes one that has waited this long, so that patient clients are served during an overload too.
 pub(crate) const OVERTAKEN_TIME_MAX: Duration = Duration::from_secs(2);
 

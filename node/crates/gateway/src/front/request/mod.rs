@@ -10,6 +10,7 @@ pub mod origin;
 pub mod read;
 pub(super) mod rejection;
 pub mod upgrade;
+mod websocket;
 
 pub(super) use authorize::{AuthFailure, request_origin};
 pub(super) mod users;

@@ -1,9 +1,10 @@
 //! HTTP/1.1 upgrades, mostly WebSocket. The request is forwarded, and if the upstream accepts, the two connections are
 //! spliced.
 
+use super::websocket;
 use crate::callers::stream_credential::{StreamCredential, credential_ended};
 use crate::front::state::{Front, OpenStreamGuard};
-use crate::timers::HALF_CLOSE_TIMEOUT;
+use crate::timers::{HALF_CLOSE_TIMEOUT, WEBSOCKET_CLOSE_TIMEOUT};
 use hyper::Version;
 use hyper::body::Body;
 use hyper::header::{self, HeaderValue};
@@ -15,6 +16,7 @@ use ringway_http::request::Request;
 use ringway_http::response::Response;
 use ringway_http::upgrade;
 use ringway_http::upgrade::UpgradeLink;
+use tokio::time::sleep;
 
 /// Upgrades to these protocols are ignored, as RFC 9110 allows: HTTP requests on the upgraded connection would bypass
 /// the routes.
@@ -56,7 +58,17 @@ impl Front {
         UpgradeClient { upgrade, link }: UpgradeClient,
         credential: Option<Box<StreamCredential>>,
     ) -> Response {
-        let (head, body) = response.into_parts();
+        let (head, mut body) = response.into_parts();
+        let mut stays_open = None;
+        if head
+            .headers
+            .get(header::UPGRADE)
+            .is_some_and(|name| name.as_bytes().eq_ignore_ascii_case(b"websocket"))
+        {
+            let (frames, sender) = websocket::closable(body);
+            (body, stays_open) = (frames, Some(sender));
+        }
+
         let open = OpenStreamGuard::new(self.metrics.clone());
         let drain_signal = self.drain_signal.clone();
         self.background_tasks.spawn(async move {
@@ -68,10 +80,17 @@ impl Front {
                 }
             };
             // An upgraded connection may never end by itself, so a drain ends it in its turn.
+            let drained = async {
+                drain_signal.wait_turn(turn).await;
+                if let Some(stays_open) = stays_open {
+                    drop(stays_open);
+                    sleep(WEBSOCKET_CLOSE_TIMEOUT).await;
+                }
+            };
             tokio::select! {
                 () = joined => {}
                 () = credential_ended(credential) => {}
-                () = drain_signal.wait_turn(turn) => {}
+                () = drained => {}
                 () = drain_signal.aborted() => {}
             }
             drop(open);
