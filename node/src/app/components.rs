@@ -168,6 +168,7 @@ impl Components {
             host: host.clone(),
             accounts: accounts.clone(),
             member_gateway: member_gateway.clone(),
+            own_ip: peers.own_address().ip(),
         });
         backends.configure(&routes);
         let offsite = match config.backup.as_ref().zip(repository) {

@@ -63,7 +63,10 @@ impl PeerService {
     ) -> anyhow::Result<Self> {
         let Components { cluster, sessions, peers, endpoint, metrics, events, .. } = components;
         let own_peer = me.peer.to_string();
-        let seeds = SeedResolver::start(config.seeds.iter().filter(|seed| **seed != own_peer).cloned());
+        let seeds = SeedResolver::start_at(
+            me.peer.ip(),
+            config.seeds.iter().filter(|seed| **seed != own_peer).cloned(),
+        );
 
         let (gossip_tx, inbox) = mpsc::channel(GOSSIP_INBOX);
         let channel = GossipChannel { sender: Arc::new(GossipLinks(peers.clone())), inbox };

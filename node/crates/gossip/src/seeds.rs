@@ -8,11 +8,11 @@ use crate::timers::{
     DATAGRAMS_FIRST_FOR, DNS_TIMEOUT, INTERVAL_WHEN_ALONE, INTERVAL_WHEN_JOINED, RESOLVE_INTERVAL,
 };
 use proto::wire::Phase;
-use ringway_resolver as resolver;
+use ringway_resolver::{self as resolver, OwnIp};
 use ringway_runtime::{MutexExt, periodic};
 use std::collections::BTreeSet;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -43,8 +43,17 @@ pub enum SeedResolution {
 }
 
 impl SeedResolver {
-    /// Starts resolving the names, and continues until the last clone is dropped.
+    /// Starts resolving the names, and continues until the last clone is dropped. A name has all its addresses.
     pub fn start(names: impl IntoIterator<Item = String>) -> Self {
+        Self::resolve_all(names, None)
+    }
+
+    /// Like [`Self::start`], but each node behind a name has one address, so that it counts once.
+    pub fn start_at(own: IpAddr, names: impl IntoIterator<Item = String>) -> Self {
+        Self::resolve_all(names, Some(OwnIp(own)))
+    }
+
+    fn resolve_all(names: impl IntoIterator<Item = String>, own_ip: Option<OwnIp>) -> Self {
         let seed = |name: String| match name.parse() {
             Ok(address) => Seed { name, resolution: SeedResolution::Addresses(BTreeSet::from([address])) },
             Err(_) => Seed { name, resolution: SeedResolution::Pending },
@@ -56,6 +65,7 @@ impl SeedResolver {
         let resolving = names.map(|(index, seed)| {
             AbortOnDropHandle::new(ringway_runtime::spawn(resolve(
                 seed.name,
+                own_ip,
                 resolution_setter(resolved.clone(), index),
             )))
         });
@@ -106,7 +116,7 @@ fn resolution_setter(seeds: Arc<watch::Sender<Vec<Seed>>>, index: usize) -> impl
     }
 }
 
-async fn resolve(name: String, publish: impl Fn(SeedResolution)) {
+async fn resolve(name: String, own_ip: Option<OwnIp>, publish: impl Fn(SeedResolution)) {
     let parts = name.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
     let Some((host, port)) = parts else { return publish(SeedResolution::NoAddress) }; // ruled out by config validation
     loop {
@@ -120,7 +130,10 @@ async fn resolve(name: String, publish: impl Fn(SeedResolution)) {
             }
         };
         publish(match response {
-            Ok(addresses) if !addresses.is_empty() => SeedResolution::Addresses(addresses),
+            Ok(addresses) if !addresses.is_empty() => SeedResolution::Addresses(match own_ip {
+                Some(own_ip) => own_ip.alternatives(host, addresses).swap_remove(0),
+                None => addresses,
+            }),
             Ok(_) => SeedResolution::NoAddress,
             Err(error) => {
                 tracing::debug!(name, %error, "seed not resolved");

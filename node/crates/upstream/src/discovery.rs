@@ -2,7 +2,7 @@
 
 use super::http::dial::ResolvedAddress;
 use crate::timers::{AAAA_TIMEOUT, ADDRESS_PROBE_TIMEOUT, RESOLVE_TIMEOUT, TTL_MAX, TTL_MIN};
-use ringway_resolver::{self as resolver, DnsResolver, Service};
+use ringway_resolver::{self as resolver, DnsResolver, OwnIp, Service};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -28,16 +28,21 @@ pub(super) fn is_host_name(address: &str) -> bool {
     host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().is_err()
 }
 
-/// Resolves one upstream's name repeatedly, remembering which address family works.
+/// Resolves one upstream's name repeatedly, remembering which of its [alternatives](OwnIp::alternatives) works.
 #[derive(Debug, Default)]
 pub(super) struct Resolver {
-    /// For dual-stack hosts, whether IPv6 accepted a connection first.
-    uses_ipv6: BTreeMap<String, bool>,
+    own_ip: OwnIp,
+    /// For each host with alternatives, an address of the one that is in use.
+    chosen: BTreeMap<String, SocketAddr>,
     /// The addresses that have failed recently.
     pub(super) failing: BTreeSet<SocketAddr>,
 }
 
 impl Resolver {
+    pub(super) fn new(own_ip: OwnIp) -> Self {
+        Self { own_ip, ..Self::default() }
+    }
+
     /// Resolves `host:port`. A host that starts with an underscore, such as `_mcp._tcp.example.com`, is resolved
     /// through SRV records.
     pub(super) async fn resolve(&mut self, address: &str) -> io::Result<Resolution> {
@@ -53,7 +58,7 @@ impl Resolver {
                 Err(error) => (resolver::resolve_addresses(host, port).await.map_err(|_| error)?, TTL_MAX),
             };
             let resolved = self
-                .pick_family(host, addresses)
+                .choose(host, addresses)
                 .await
                 .into_iter()
                 .map(|address| ResolvedAddress { address, host: None });
@@ -79,12 +84,12 @@ impl Resolver {
         }
 
         let targets: BTreeSet<_> = targets.join_all().await.into_iter().flatten().collect();
-        self.uses_ipv6.retain(|host, _| targets.iter().any(|(_, name, _)| name == host));
+        self.chosen.retain(|host, _| targets.iter().any(|(_, name, _)| name == host));
         let best_priority = targets.first().map_or(0, |(priority, ..)| *priority);
         let (mut resolved, mut priorities) = (BTreeMap::new(), BTreeMap::new());
         for (priority, name, (addresses, valid_for)) in targets {
             refresh_in = refresh_in.min(valid_for);
-            for address in self.pick_family(&name, addresses).await {
+            for address in self.choose(&name, addresses).await {
                 let host: Arc<str> = format!("{}:{}", name.trim_end_matches('.'), address.port()).into();
                 resolved.entry(address).or_insert(ResolvedAddress { address, host: Some(host) });
                 priorities.entry(address).or_insert(priority - best_priority);
@@ -94,29 +99,34 @@ impl Resolver {
     }
 
     fn needs_ipv6(&self, host: &str) -> bool {
-        self.uses_ipv6.get(host) == Some(&true)
+        self.chosen.get(host).is_some_and(SocketAddr::is_ipv6)
     }
 
-    /// Keeps one address family, since a dual-stack server has an address in each and may listen on only one. The
-    /// family that accepts first is used until only the other one accepts.
-    async fn pick_family(&mut self, host: &str, addresses: BTreeSet<SocketAddr>) -> BTreeSet<SocketAddr> {
-        let (ipv6, ipv4): (BTreeSet<_>, BTreeSet<_>) =
-            addresses.iter().partition(|address| address.is_ipv6());
-        if ipv6.is_empty() || ipv4.is_empty() {
-            return addresses;
+    /// Keeps one alternative, since a server may listen on only one. That is the first that accepts, and it stays in use
+    /// until only another one accepts.
+    async fn choose(&mut self, host: &str, addresses: BTreeSet<SocketAddr>) -> BTreeSet<SocketAddr> {
+        let mut alternatives = self.own_ip.alternatives(host, addresses);
+        if alternatives.len() <= 1 {
+            return alternatives.pop().unwrap_or_default();
         }
 
-        if let Some(is_ipv6) = self.uses_ipv6.get(host) {
-            let used = if *is_ipv6 { &ipv6 } else { &ipv4 };
-            if !used.is_subset(&self.failing) || first_to_accept(used).await.is_some() {
-                return used.clone();
+        // The addresses change, so the former choice is known by its kind.
+        let kind = |address: &SocketAddr| (address.is_ipv4(), address.ip().is_loopback());
+        let former = self.chosen.get(host).map(kind);
+        if let Some(index) = alternatives.iter().position(|set| set.first().map(kind) == former) {
+            alternatives[..=index].rotate_right(1);
+            if !alternatives[0].is_subset(&self.failing) {
+                return alternatives.swap_remove(0);
             }
         }
 
-        if let Some(first) = first_to_accept(&addresses).await {
-            self.uses_ipv6.insert(host.to_owned(), first.is_ipv6());
+        for alternative in &alternatives {
+            if let Some(address) = first_to_accept(alternative).await {
+                self.chosen.insert(host.to_owned(), address);
+                return alternative.clone();
+            }
         }
-        if self.needs_ipv6(host) { ipv6 } else { ipv4 }
+        alternatives.swap_remove(0)
     }
 }
 
@@ -185,22 +195,31 @@ mod tests {
         let listening = listener.local_addr().expect("a bound socket");
         let other = SocketAddr::from(([0, 0, 0, 0, 0, 0, 0, 1], listening.port()));
         let mut resolver = Resolver::default();
-        assert_eq!(resolver.pick_family("a", [listening, other].into()).await, [listening].into());
+        assert_eq!(resolver.choose("a", [listening, other].into()).await, [listening].into());
 
-        resolver.uses_ipv6.insert("a".into(), true);
-        assert_eq!(
-            resolver.pick_family("a", [listening, other].into()).await,
-            [other].into(),
-            "a choice is kept"
-        );
+        resolver.chosen.insert("a".into(), other);
+        assert_eq!(resolver.choose("a", [listening, other].into()).await, [other].into(), "a choice is kept");
         resolver.failing.insert(other);
         assert_eq!(
-            resolver.pick_family("a", [listening, other].into()).await,
+            resolver.choose("a", [listening, other].into()).await,
             [listening].into(),
             "until it fails"
         );
         let both = BTreeSet::from([listening, SocketAddr::from(([127, 0, 0, 2], listening.port()))]);
-        assert_eq!(resolver.pick_family("a", both.clone()).await, both);
+        assert_eq!(resolver.choose("a", both.clone()).await, both);
+    }
+
+    #[cfg(target_os = "linux")] // other systems have only one loopback address
+    #[tokio::test]
+    async fn own_name_stays_loopback_if_only_that_accepts() {
+        let listener = TcpListener::bind("127.0.1.1:0").await.expect("a port");
+        let listening = listener.local_addr().expect("a bound socket");
+        // No connection to a multicast address succeeds, or leaves the host.
+        let public = SocketAddr::from(([224, 0, 0, 1], listening.port()));
+        let choose = async || Resolver::new(OwnIp(public.ip())).choose("a", [listening].into()).await;
+        assert_eq!(choose().await, [listening].into());
+        drop(listener);
+        assert_eq!(choose().await, [public].into());
     }
 
     #[tokio::test]

@@ -15,6 +15,7 @@ use crate::timers::{FIRST_RESOLVE_TIMEOUT, RESOLVE_RETRY_DELAY};
 use proto::id::{ReplicaPlace, UpstreamTag};
 use ringway_config::{ServerAddress, Upstream, UpstreamUrl};
 use ringway_os::clock;
+use ringway_resolver::OwnIp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
@@ -32,6 +33,7 @@ pub struct Replicas(Arc<ReplicasInner>);
 struct ReplicasInner {
     runner: CommandRunner,
     accounts: Option<Arc<dyn AccountSource>>,
+    own_ip: OwnIp,
     table: RwLock<ReplicaTable>,
     /// Whether some name has not been resolved yet.
     has_unresolved: AtomicBool,
@@ -92,10 +94,12 @@ impl Replicas {
         upstreams: &[Upstream],
         runner: CommandRunner,
         accounts: Option<Arc<dyn AccountSource>>,
+        own_ip: OwnIp,
     ) -> Self {
         let replicas = Self(Arc::new(ReplicasInner {
             runner,
             accounts,
+            own_ip,
             table: RwLock::default(),
             has_unresolved: AtomicBool::new(false),
             resolved: Notify::new(),
@@ -315,7 +319,8 @@ impl ReplicasInner {
 
 /// Resolves a name periodically, and updates its replicas.
 async fn resolve_loop(inner: Weak<ReplicasInner>, upstream: Upstream, name: Arc<str>) {
-    let mut resolver = discovery::Resolver::default();
+    let Some(own_ip) = inner.upgrade().map(|inner| inner.own_ip) else { return };
+    let mut resolver = discovery::Resolver::new(own_ip);
     loop {
         let found = resolver.resolve(&name).await;
         let Some(inner) = inner.upgrade() else { return };
@@ -538,7 +543,8 @@ mod tests {
 
     #[test]
     fn only_a_passed_deadline_moves_users() {
-        let replicas = Replicas::new(&[upstream("http://10.0.0.1/")], |_, _| unreachable!(), None);
+        let replicas =
+            Replicas::new(&[upstream("http://10.0.0.1/")], |_, _| unreachable!(), None, Default::default());
         let replica = replicas.current()[0].clone();
         replicas.configure(&[upstream("http://10.0.0.2/")]);
         for (deadline_ms, keeps_users) in [(Some(u64::MAX), true), (Some(1), false), (None, true)] {
@@ -551,8 +557,12 @@ mod tests {
     #[test]
     fn new_key_or_path_of_a_url_takes_over_its_place() {
         for (new, keeps_users) in [("http://10.0.0.1/mcp?key=2", false), ("http://10.0.0.1/other", true)] {
-            let replicas =
-                Replicas::new(&[upstream("http://10.0.0.1/mcp?key=1")], |_, _| unreachable!(), None);
+            let replicas = Replicas::new(
+                &[upstream("http://10.0.0.1/mcp?key=1")],
+                |_, _| unreachable!(),
+                None,
+                Default::default(),
+            );
             let old = replicas.current()[0].clone();
             replicas.configure(&[upstream(new)]);
             assert_eq!(old.keeps_users(), keeps_users, "{new}");
@@ -564,7 +574,7 @@ mod tests {
     async fn removed_address_is_abandoned_when_its_server_stops() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let old = [upstream(&format!("http://{}/", listener.local_addr().expect("a bound socket")))];
-        let replicas = Replicas::new(&old, |_, _| unreachable!(), None);
+        let replicas = Replicas::new(&old, |_, _| unreachable!(), None, Default::default());
         let replica = replicas.current()[0].clone();
         replicas.configure(&[upstream("unix:/missing.sock")]);
         listener.accept().await.expect("a probe");
@@ -584,7 +594,7 @@ mod tests {
     #[test]
     fn retirement_applies_to_later_replicas() {
         let name = upstream("http://mcp.example/");
-        let replicas = Replicas::new(&[], |_, _| unreachable!(), None);
+        let replicas = Replicas::new(&[], |_, _| unreachable!(), None, Default::default());
         let retired = || Vec::from_iter(replicas.current().iter().map(|replica| replica.is_retired()));
         replicas.set_retired(retirement_of(None));
         replicas.configure(std::slice::from_ref(&name));
@@ -599,7 +609,8 @@ mod tests {
     fn reload_keeps_remaining_and_retires_removed_replicas() {
         let (a, b, c) =
             (upstream("http://10.0.0.1/"), upstream("http://10.0.0.2/"), upstream("http://10.0.0.3/"));
-        let replicas = Replicas::new(&[a.clone(), b.clone()], |_, _| unreachable!(), None);
+        let replicas =
+            Replicas::new(&[a.clone(), b.clone()], |_, _| unreachable!(), None, Default::default());
         let previous = replicas.current();
         previous[0].add_session();
         replicas.configure(&[c, b]);
@@ -619,7 +630,8 @@ mod tests {
     #[test]
     fn finds_replica_by_address_even_if_not_in_dns() {
         let name = upstream("http://mcp.example/");
-        let replicas = Replicas::new(std::slice::from_ref(&name), |_, _| unreachable!(), None);
+        let replicas =
+            Replicas::new(std::slice::from_ref(&name), |_, _| unreachable!(), None, Default::default());
         replicas.0.write(|table| table.set_addresses(&name, &addresses(&[1, 2])));
         let [one, two] = &*replicas.current() else { panic!("two addresses") };
         two.add_session();
@@ -644,7 +656,8 @@ mod tests {
     #[test]
     fn only_never_resolved_name_is_unreachable() {
         let name = upstream("http://mcp.example/");
-        let replicas = Replicas::new(std::slice::from_ref(&name), |_, _| unreachable!(), None);
+        let replicas =
+            Replicas::new(std::slice::from_ref(&name), |_, _| unreachable!(), None, Default::default());
         let after_failure = || {
             replicas.0.write(|table| table.handle_resolve_error(&name, &io::Error::other("no such name")));
             replicas.current()[0].state(clock::now()).as_str()
@@ -658,7 +671,8 @@ mod tests {
     #[test]
     fn dns_timeout_keeps_address_but_not_found_unlists_it() {
         let name = upstream("http://mcp.example/");
-        let replicas = Replicas::new(std::slice::from_ref(&name), |_, _| unreachable!(), None);
+        let replicas =
+            Replicas::new(std::slice::from_ref(&name), |_, _| unreachable!(), None, Default::default());
         replicas.0.write(|table| {
             table.set_addresses(&name, &addresses(&[1]));
             table.handle_resolve_error(&name, &io::ErrorKind::TimedOut.into());

@@ -4,6 +4,7 @@ use super::remote::Offers;
 use proto::wire::Ms;
 use ringway_config::Route;
 use ringway_decisions::ring::Position;
+use ringway_resolver::OwnIp;
 use ringway_upstream::account::AccountSource;
 use ringway_upstream::{Replica, Replicas};
 use smallvec::SmallVec;
@@ -25,12 +26,17 @@ pub struct Backend {
 impl Backend {
     #[cfg(test)]
     pub(crate) fn for_route(route: &Route) -> Self {
-        Self::new(route, None)
+        Self::new(route, None, OwnIp::default())
     }
 
-    pub(super) fn new(route: &Route, accounts: Option<Arc<dyn AccountSource>>) -> Self {
+    pub(super) fn new(route: &Route, accounts: Option<Arc<dyn AccountSource>>, own_ip: OwnIp) -> Self {
         Self {
-            replicas: Replicas::new(&route.upstreams, ringway_host::stdio::output::run_command, accounts),
+            replicas: Replicas::new(
+                &route.upstreams,
+                ringway_host::stdio::output::run_command,
+                accounts,
+                own_ip,
+            ),
             offers: Offers::default(),
             turn: AtomicUsize::default(),
             session_turn: AtomicUsize::default(),

@@ -24,9 +24,11 @@ use ringway_host::Host;
 use ringway_http::cookies::Cookies;
 use ringway_mcp::open_work::OpenWork;
 use ringway_metrics::Metrics;
+use ringway_resolver::OwnIp;
 use ringway_traces::Traces;
 use ringway_upstream::RetiredUpstream;
 use std::collections::{BTreeSet, HashMap};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use tokio::sync::{Notify, Semaphore, watch};
@@ -45,6 +47,7 @@ pub struct Backends {
     kept_calls: Arc<KeptCalls>,
     pub(super) host: Arc<Host>,
     pub(super) accounts: Arc<Accounts>,
+    own_ip: OwnIp,
     pub(super) delete_permits: Semaphore,
     /// The open tasks and request states that sessionless requests have created at sidecars.
     pub(super) sidecar_work: Arc<SidecarWork>,
@@ -78,12 +81,23 @@ pub struct BackendsParts {
     pub host: Arc<Host>,
     pub accounts: Arc<Accounts>,
     pub member_gateway: LateGateway,
+    /// The address that this node advertises to its peers.
+    pub own_ip: IpAddr,
 }
 
 impl Backends {
     pub fn new(parts: BackendsParts) -> Arc<Self> {
-        let BackendsParts { nodes, remote_links, metrics, traces, failures, host, accounts, member_gateway } =
-            parts;
+        let BackendsParts {
+            nodes,
+            remote_links,
+            metrics,
+            traces,
+            failures,
+            host,
+            accounts,
+            member_gateway,
+            own_ip,
+        } = parts;
         let kept_calls = Arc::new(KeptCalls::new(nodes.clone()));
         host.keep_results_in(kept_calls.clone());
         Arc::new(Self {
@@ -96,6 +110,7 @@ impl Backends {
             kept_calls,
             host,
             accounts,
+            own_ip: OwnIp(own_ip),
             delete_permits: Semaphore::new(CONCURRENT_DELETES_MAX),
             sidecar_work: Arc::default(),
             routes: ArcSwap::default(),
@@ -140,7 +155,7 @@ impl Backends {
     }
 
     fn new_backend(&self, route: &Route) -> Arc<Backend> {
-        let backend = Backend::new(route, Some(self.accounts.clone()));
+        let backend = Backend::new(route, Some(self.accounts.clone()), self.own_ip);
         backend.replicas.set_retired(self.retired.load_full());
         Arc::new(backend)
     }

@@ -170,7 +170,7 @@ mod tests {
     const NEW: &str = "http://10.0.0.2/mcp";
 
     fn node(upstreams: &[Upstream]) -> Replicas {
-        Replicas::new(upstreams, |_, _| unreachable!(), None)
+        Replicas::new(upstreams, |_, _| unreachable!(), None, Default::default())
     }
 
     fn restarted(peer: &Replicas, upstreams: &[Upstream]) -> Replicas {

@@ -11,7 +11,12 @@ fn backend(ports: &[u16]) -> Backend {
     let upstreams: Vec<_> = ports.iter().map(|port| Upstream::Http(url(port).into())).collect();
     Backend {
         offers: Offers::default(),
-        replicas: Replicas::new(&upstreams, ringway_host::stdio::output::run_command, None),
+        replicas: Replicas::new(
+            &upstreams,
+            ringway_host::stdio::output::run_command,
+            None,
+            Default::default(),
+        ),
         session_turn: AtomicUsize::default(),
         turn: AtomicUsize::default(),
     }

@@ -79,6 +79,7 @@ impl Node {
         let translate = ringway_bridge::translator::translate_channel;
         let host = ringway_host::Host::new(nodes.clone(), states.clone(), accounts.clone(), translate);
         let backends = Backends::new(BackendsParts {
+            own_ip: std::net::Ipv4Addr::LOCALHOST.into(),
             nodes: nodes.clone(),
             remote_links: RemoteLinks::new(cluster, peers.clone()),
             metrics: metrics.clone(),
