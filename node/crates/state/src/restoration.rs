@@ -19,10 +19,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 /// Up to this many states are surveyed one by one, instead of listing all states.
 pub(crate) const SURVEYS_MAX: usize = 200;
+const CONCURRENT_SURVEYS_MAX: usize = 16;
 
 /// How far the cluster has restored the copies that were missing when this node started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,7 +102,10 @@ async fn wait(states: &States, goal: Goal, progress: &watch::Sender<Restoration>
         }
 
         let before = waiting.as_ref().map(BTreeSet::len);
-        let suspects = poll_census(states, pause).await;
+        let mut suspects = poll_census(states, pause).await;
+        if let Some((suspects, waiting)) = suspects.as_mut().zip(waiting.as_ref()) {
+            suspects.retain(|id| waiting.contains(id));
+        }
         let polled_at = Instant::now();
         let (mut lacking, is_complete) = list_under_replicated(states, goal, suspects).await;
         if let Some(waiting) = &waiting {
@@ -167,7 +172,7 @@ async fn poll_census(states: &States, pause: Duration) -> Option<BTreeSet<StateI
     }
 }
 
-/// Returns the states that should get more copies, and whether all live nodes have responded.
+/// Returns the states that should get more copies, and whether that list is complete.
 async fn list_under_replicated(
     states: &States,
     goal: Goal,
@@ -183,10 +188,18 @@ async fn list_under_replicated(
 
     let mut lacking = BTreeSet::new();
     if let Some(suspects) = suspects.filter(|suspects| suspects.len() <= SURVEYS_MAX) {
-        for id in suspects {
-            match states.client.collect_reports(states.client.live_nodes(), &StoreRequest::Look(id)).await {
-                Ok(survey) if survey.silent.is_empty() => lacking.extend(lacks_copies(&survey).then_some(id)),
-                _ => return (lacking, false),
+        for batch in Vec::from_iter(suspects).chunks(CONCURRENT_SURVEYS_MAX) {
+            let surveys = batch.iter().map(|&id| {
+                let client = states.client.clone();
+                async move { (id, client.collect_reports(client.live_nodes(), &StoreRequest::Look(id)).await) }
+            });
+            for (id, survey) in JoinSet::from_iter(surveys).join_all().await {
+                // On busy nodes some survey is always late, which must not hide the progress of the other states.
+                let is_restored =
+                    survey.is_ok_and(|survey| survey.silent.is_empty() && !lacks_copies(&survey));
+                if !is_restored {
+                    lacking.insert(id);
+                }
             }
         }
         return (lacking, true);
