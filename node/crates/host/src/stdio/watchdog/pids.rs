@@ -11,6 +11,7 @@ use crate::stdio::processes::PauseGuard;
 use crate::timers::{DYING_TIMEOUT, PID_POLL_MIN, WATCHDOG_INTERVAL};
 use crate::{Overrun, Permits};
 use ringway_os::sys::{PidSpace, System};
+use std::io;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -19,6 +20,8 @@ use std::time::{Duration, Instant};
 const FILL_RATE: u64 = 10_000;
 /// [`Pressure`] divides the reserve into quarters.
 const RESERVE_MIN: u64 = 4;
+/// A server that has taken all pids leaves a few free as soon as the node's own short-lived threads end.
+const TRIAL_THREADS: usize = 8;
 
 pub(super) struct PidWatch {
     system: &'static dyn System,
@@ -28,7 +31,7 @@ pub(super) struct PidWatch {
     accounts: Vec<PidAccount>,
     /// The free pids when this thread last counted the servers' threads. The memory's sweeps count them too.
     free_at_count: u64,
-    /// The servers' pids when the system last granted a thread.
+    /// The servers' pids when the system last granted the trial's threads.
     granted_at: Option<u64>,
     paused_since: Option<Instant>,
 }
@@ -113,10 +116,10 @@ impl PidWatch {
         self.system.pids()
     }
 
-    /// Tries to start a thread, unless that has worked with as many pids in use.
+    /// Tries to start a few threads, unless that has worked with as many pids in use.
     fn is_thread_refused(&mut self) -> bool {
         if self.granted_at != Some(self.used()) {
-            let trial = thread::Builder::new().spawn(|| {}).map(|thread| drop(thread.join()));
+            let trial = run_nested_threads(TRIAL_THREADS);
             self.granted_at = (!trial.is_err_and(|error| lacks_pids(&error))).then(|| self.used());
         }
         self.granted_at.is_none()
@@ -162,6 +165,13 @@ impl PidWatch {
     fn reserve(&self, space: PidSpace) -> u64 {
         self.budget(space).margin().max(RESERVE_MIN)
     }
+}
+
+/// Has `count` threads at once, for a moment.
+fn run_nested_threads(count: usize) -> io::Result<()> {
+    let Some(rest) = count.checked_sub(1) else { return Ok(()) };
+    let thread = thread::Builder::new().spawn(move || run_nested_threads(rest))?;
+    thread.join().expect("starting a thread does not panic")
 }
 
 impl PidAccount {
