@@ -228,7 +228,11 @@ async fn nodejs_works_within_max_memory() {
 #[ignore = "needs Node.js, Chromium, user namespaces and Landlock"]
 async fn chromium_works_within_max_memory() {
     let _cpu = Cost::TwoCores.reserve().await;
-    let route = Route::command(&chromium::playwright_stdio().unwrap()).text("max_memory", "600MiB");
+    let command = chromium::playwright_stdio().unwrap();
+    let [_, _, _, config, _, output_dir] = &command[..] else { panic!("{command:?}") };
+    let route = Route::command(&command).text("max_memory", "600MiB");
+    let route =
+        route.toml("readable", &format!("[{config:?}]")).toml("writable", &format!("[{output_dir:?}]"));
     let cluster = start_unprivileged(route).await;
     let user = User::new(&cluster).await;
     let keep = |count, result| {
