@@ -1,4 +1,4 @@
-//! Traefik with a `Secure` sticky cookie in front of MCP servers, over both HTTP and HTTPS.
+//! Traefik in front of MCP servers with a `Secure` sticky cookie, or in front of one proxy.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -18,7 +18,7 @@ pub struct Traefik {
     process: Process,
     authority: Authority,
     /// Serves both protocols.
-    address: SocketAddr,
+    pub address: SocketAddr,
 }
 
 impl Traefik {
@@ -27,6 +27,21 @@ impl Traefik {
         let authority = Authority::new();
         authority.renew();
         write_routes(&authority, servers);
+        Self::start_in(authority).await
+    }
+
+    /// Like [`Self::start`], but sends all clients' requests to `proxy`, over one HTTP/2 connection.
+    pub async fn before_http_2(proxy: SocketAddr) -> anyhow::Result<Traefik> {
+        let authority = Authority::new();
+        let config = json!({"http": {
+            "routers": {"all": {"rule": "PathPrefix(`/`)", "service": "proxy"}},
+            "services": {"proxy": {"loadBalancer": {"servers": [{"url": format!("h2c://{proxy}")}]}}},
+        }});
+        authority.write_pem("routes.yml", &config.to_string());
+        Self::start_in(authority).await
+    }
+
+    async fn start_in(authority: Authority) -> anyhow::Result<Traefik> {
         let address = ports::free_address()?;
         Ok(Traefik { process: spawn(&authority, address).await?, authority, address })
     }

@@ -3,16 +3,23 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use cluster_tests::real::haproxy::Haproxy;
-use cluster_tests::real::ports;
+use cluster_tests::real::traefik::Traefik;
+use cluster_tests::real::{ports, wait_until};
+use tokio::io::AsyncWriteExt as _;
 
-use super::Site;
 use super::exchanges::{BROKEN_RESPONSES, Exchange, MALFORMED_REQUESTS, WELL_FORMED};
 use super::wire::{End, Message, ask_by_http_2, listen, read_responses, with_crlf};
+use super::{Site, request};
 
 /// These may differ on each hop.
 const HOP_BY_HOP: [&str; 2] = ["connection", "transfer-encoding"];
+
+/// The server reads only the head of a request to this path.
+const UNREAD_PATH: &str = "/unread";
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The facts of one exchange, by name.
 type Facts = BTreeMap<String, String>;
@@ -22,6 +29,8 @@ type Facts = BTreeMap<String, String>;
 struct Stage {
     response: &'static str,
     request: Option<Message>,
+    /// The number of requests to [`UNREAD_PATH`].
+    unread: usize,
 }
 
 struct Server {
@@ -41,6 +50,10 @@ impl Server {
         const CONTINUE: &str = "HTTP/1.1 100 Continue\n\n";
         loop {
             let mut request = end.head().await?;
+            if request.start.contains(UNREAD_PATH) {
+                stage.lock().unwrap().unread += 1;
+                return std::future::pending().await;
+            }
             let response = stage.lock().unwrap().response;
             if response.starts_with(CONTINUE) {
                 end.send(CONTINUE).await;
@@ -64,7 +77,7 @@ impl Server {
         to: SocketAddr,
         by_http_2: bool,
     ) -> (Option<Message>, Vec<Message>) {
-        *self.stage.lock().unwrap() = Stage { response: exchange.response, request: None };
+        *self.stage.lock().unwrap() = Stage { response: exchange.response, ..Stage::default() };
         let text = exchange.request.replacen('\n', "\nHost: shop.test\nX-Key: k\n", 1);
         let responses = if by_http_2 {
             let bytes = with_crlf(&text);
@@ -97,6 +110,15 @@ impl Server {
         facts
     }
 
+    /// Returns the facts of the direct exchange that are the same through `control`.
+    async fn facts_kept_by(&self, exchange: &Exchange, control: SocketAddr, by_http_2: bool) -> Facts {
+        let mut direct = self.facts(exchange, self.address, false).await;
+        let kept = self.facts(exchange, control, by_http_2).await;
+        assert!(kept.contains_key("request"), "the control fails: RFC {}", exchange.rule);
+        direct.retain(|name, value| kept.get(name) == Some(value));
+        direct
+    }
+
     async fn succeeds(&self, exchange: &Exchange, to: SocketAddr, by_http_2: bool) -> bool {
         let (_, responses) = self.play(exchange, to, by_http_2).await;
         responses.last().is_some_and(|response| response.start == "200" && response.is_complete)
@@ -116,12 +138,10 @@ async fn differences(server: &Server, control: Option<[SocketAddr; 2]>) -> Vec<S
         };
 
         for exchange in WELL_FORMED.iter().filter(applies) {
-            let mut expected = server.facts(exchange, server.address, false).await;
-            if let Some(control) = control {
-                let kept = server.facts(exchange, control, by_http_2).await;
-                assert!(kept.contains_key("request"), "the control fails: RFC {}", exchange.rule);
-                expected.retain(|name, value| kept.get(name) == Some(value));
-            }
+            let expected = match control {
+                Some(control) => server.facts_kept_by(exchange, control, by_http_2).await,
+                None => server.facts(exchange, server.address, false).await,
+            };
             for (way, entry) in site.ways() {
                 let facts = server.facts(exchange, entry, by_http_2).await;
                 for (name, value) in expected.iter().filter(|(name, value)| facts.get(*name) != Some(value)) {
@@ -152,10 +172,8 @@ async fn exchanges_pass_unchanged() {
     assert!(found.is_empty(), "{found:#?}");
 }
 
-#[tokio::test]
-#[ignore = "needs HAProxy"]
-async fn no_exchange_is_worse_than_through_haproxy() {
-    let server = Server::start().await;
+/// Returns HAProxy, and its addresses for HTTP/1.1 and HTTP/2.
+async fn start_haproxy(server: &Server) -> (Haproxy, [SocketAddr; 2]) {
     let control = [(); 2].map(|()| SocketAddr::from(([127, 0, 0, 1], ports::free_port().unwrap())));
     let config = format!(
         "defaults
@@ -170,7 +188,60 @@ listen web
 ",
         control[0], control[1], server.address
     );
-    let _haproxy = Haproxy::start(&config, control[1].port()).await.unwrap();
+    (Haproxy::start(&config, control[1].port()).await.unwrap(), control)
+}
+
+#[tokio::test]
+#[ignore = "needs HAProxy"]
+async fn no_exchange_is_worse_than_through_haproxy() {
+    let server = Server::start().await;
+    let (_haproxy, control) = start_haproxy(&server).await;
     let found = differences(&server, Some(control)).await;
+    assert!(found.is_empty(), "{found:#?}");
+}
+
+async fn start_traefik(server: &Server, proxy: SocketAddr) -> Traefik {
+    let traefik = Traefik::before_http_2(proxy).await.unwrap();
+    wait_until("Traefik has its routes", TIMEOUT, async || {
+        server.play(&WELL_FORMED[0], traefik.address, false).await.0.is_some()
+    })
+    .await;
+    traefik
+}
+
+/// HAProxy serves one user here. Ringway also has other users, whose uploads fill their streams on Traefik's connection.
+#[tokio::test]
+#[ignore = "needs HAProxy and Traefik"]
+async fn no_exchange_is_worse_behind_traefik_among_other_users() {
+    const UPLOADS: usize = 4;
+    const UPLOAD_LEN: usize = 40_000_000;
+    let server = Server::start().await;
+    let (_haproxy, [_, haproxy]) = start_haproxy(&server).await;
+    let control = start_traefik(&server, haproxy).await;
+    let site = Site::start(server.address, "").await;
+    let upload = request(&format!("POST {UNREAD_PATH}"), &format!("Content-Length: {UPLOAD_LEN}\n"), "");
+
+    let mut found = Vec::new();
+    for (way, entry) in site.ways() {
+        let traefik = start_traefik(&server, entry).await;
+        for _ in 0..UPLOADS {
+            let mut user = End::connect(traefik.address).await;
+            user.send(&upload).await;
+            tokio::spawn(async move { user.0.write_all(&vec![0; UPLOAD_LEN]).await });
+        }
+        wait_until("all uploads have begun", TIMEOUT, async || {
+            server.stage.lock().unwrap().unread == UPLOADS
+        })
+        .await;
+
+        for exchange in WELL_FORMED.iter().filter(|exchange| !exchange.needs_http_1) {
+            let expected = server.facts_kept_by(exchange, control.address, false).await;
+            let facts = server.facts(exchange, traefik.address, false).await;
+            let lost = expected.iter().filter(|(name, value)| facts.get(*name) != Some(value));
+            found.extend(
+                lost.map(|(name, value)| format!("RFC {} ({way}): {name} is not {value:?}", exchange.rule)),
+            );
+        }
+    }
     assert!(found.is_empty(), "{found:#?}");
 }
