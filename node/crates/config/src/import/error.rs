@@ -52,7 +52,7 @@ pub(super) enum SkipReason {
     WindowsShell(String),
     #[error("{0} has a path of Windows: write the path that it has on the nodes")]
     WindowsPath(String),
-    #[error("{0} has a %NAME% of Windows: write ${{env:NAME}}, or ${{userHome}} for %USERPROFILE%")]
+    #[error("{0} has a variable of Windows: write ${{env:NAME}}, or ${{userHome}} for %USERPROFILE%")]
     WindowsVariable(String),
     #[error("it has no url")]
     NoUrl,

@@ -146,7 +146,10 @@ fn read_command(entry: &mut Entry, converter: &mut Converter<'_>) -> Result<Comm
         env.insert(name.clone(), converter.convert_named(name, value)?.1);
     }
 
-    let mut read_path = |key, path: String| converter.convert_path(&windows::value(key, &path)?);
+    let mut read_path = |key, path: String| {
+        let path = windows::value(key, &path, converter)?;
+        converter.convert_path(&path)
+    };
     let cwd = entry.string(&["cwd"])?.map(|cwd| read_path("cwd", cwd)).transpose()?;
     let env_file = entry.string(&["envFile"])?.filter(|path| !path.is_empty());
     let env_file = env_file.map(|path| read_path("envFile", path)).transpose()?;

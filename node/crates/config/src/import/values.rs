@@ -56,6 +56,8 @@ pub(super) struct Converter<'a> {
     pub(super) warnings: BTreeSet<String>,
     /// Whether the entry belongs to a project, and not to the user.
     pub(super) is_project: bool,
+    /// Whether the entry's program is one of Windows.
+    pub(super) is_from_windows: bool,
     /// Warnings that are given once for all servers.
     pub(super) notices: BTreeSet<&'static str>,
     pub(super) logs_users_in: bool,
@@ -79,6 +81,7 @@ impl<'a> Converter<'a> {
             notes: BTreeSet::new(),
             warnings: BTreeSet::new(),
             is_project: false,
+            is_from_windows: false,
             notices: BTreeSet::new(),
             logs_users_in: false,
         }
