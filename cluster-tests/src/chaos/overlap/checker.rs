@@ -181,8 +181,10 @@ fn is_use_in_doubt(history: &History, call: &Call) -> bool {
             is_own && write.action == Action::Write && write.span.end < silence.span.start
         })
     };
-    let mut silences =
-        history.events.iter().filter(|event| loses_node(event) && event.kind != EventKind::Kill);
+    let is_silence = |event: &&Event| {
+        event.kind == EventKind::Unplug || (loses_node(event) && event.kind != EventKind::Kill)
+    };
+    let mut silences = history.events.iter().filter(is_silence);
     silences.any(|silence| silence.span.start < call.span.end && !has_written_before(silence))
 }
 

@@ -93,6 +93,8 @@ impl Call {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum EventKind {
     Kill,
+    /// The node's links go down just before its `Kill`, so that its peers notice only a silence.
+    Unplug,
     Drain,
     Start,
     Pause,

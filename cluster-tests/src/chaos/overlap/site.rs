@@ -285,6 +285,7 @@ impl Site {
         let links = names.iter().flat_map(|name| self.links_to_running_nodes(name)).collect();
         self.links.take_down(&links).await?;
         for name in names {
+            drop(self.recording.begin(EventKind::Unplug, name));
             self.stop_node(name.clone(), EventKind::Kill).await?;
         }
         Ok(())

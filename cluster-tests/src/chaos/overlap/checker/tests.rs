@@ -122,6 +122,7 @@ fn silence_explains_a_refusal_only_before_the_first_write() {
         violations(&history)
     };
     assert_eq!(judge((Pause, "c", 5, 25)), []);
+    assert_eq!(judge((EventKind::Unplug, "c", 5, 5)), []);
     assert_eq!(judge((Pause, "c", 12, 25)), [NeedlessRefusal]);
     assert_eq!(judge((Pause, "c", 5, 8)), [NeedlessRefusal]);
     assert_eq!(judge((Kill, "c", 5, 5)), [NeedlessRefusal]);
