@@ -12,8 +12,9 @@ const MIB: usize = 1024 * 1024;
 /// Allowed memory growth while a large body passes. Buffers take 256 KiB each way per hop and under 1 MiB per
 /// connection; the rest is allocator overhead. Measured growth is 14 to 22 MiB for both 16 and 76 MiB responses.
 const GROWTH_MAX: u64 = 32 * MIB as u64;
-/// The end of a response that a node keeps for one user, who may resume it (docs/internals/requests.md#kept-calls).
-const KEPT_MAX: u64 = 24 * MIB as u64;
+/// A node keeps the last 24 MiB of a response for a client that resumes (docs/internals/requests.md#kept-calls). Their
+/// measured cost is up to half as much again, since a chunk keeps its whole read buffer alive.
+const KEPT_MAX: u64 = 36 * MIB as u64;
 
 #[tokio::test]
 #[ignore = "sends 128 MiB through unoptimized nodes"]

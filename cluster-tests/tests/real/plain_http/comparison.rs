@@ -234,7 +234,10 @@ async fn no_exchange_is_worse_behind_traefik_among_other_users() {
         })
         .await;
 
-        for exchange in WELL_FORMED.iter().filter(|exchange| !exchange.needs_http_1) {
+        // Traefik answers `OPTIONS *` by itself.
+        let passes_traefik =
+            |exchange: &&Exchange| !exchange.needs_http_1 && !exchange.request.starts_with("OPTIONS *");
+        for exchange in WELL_FORMED.iter().filter(passes_traefik) {
             let expected = server.facts_kept_by(exchange, control.address, false).await;
             let facts = server.facts(exchange, traefik.address, false).await;
             let lost = expected.iter().filter(|(name, value)| facts.get(*name) != Some(value));
