@@ -31,11 +31,11 @@ async fn lookups_load_no_module_of_the_host() {
     let url = server.url.replace("127.0.0.1", "localhost");
     let (dynamic, linked) = (binaries::ringway().await.unwrap(), prepared::ringway("static").unwrap());
 
-    for (database, arguments, expected) in [("hosts", &["tools", &url][..], 0), ("passwd", &["check"], 2)] {
+    for (database, arguments) in [("hosts", &["tools", &url][..]), ("passwd", &["check"])] {
         fs::write(dir.join("nsswitch.conf"), format!("{database}: trap files\n")).unwrap();
         let control = run_on_host(&dir, &dynamic, arguments).await;
         assert_eq!(control.status.code(), Some(99), "{database} is not looked up: {control:?}");
         let output = run_on_host(&dir, &linked, arguments).await;
-        assert_eq!(output.status.code(), Some(expected), "{database}: {output:?}");
+        assert!(output.status.success(), "{database}: {output:?}");
     }
 }
