@@ -22,9 +22,6 @@ const SANDBOX: &str = "RINGWAY_SANDBOX";
 /// Variables with these prefixes configure a node, its traces or its backup.
 const SETTING_PREFIXES: [&str; 5] = ["RINGWAY_", "OTEL_", "AWS_", "AZURE_", "GOOGLE_"];
 
-/// Time allowed for SIGSTOP to take effect, normally a few scheduler time slices.
-const FREEZE_DEADLINE: Duration = Duration::from_secs(30);
-
 /// Number of log lines that a failing test prints per process.
 const LOG_LINES_SHOWN: usize = 40;
 
@@ -178,21 +175,18 @@ impl Process {
 
     /// Sends a signal. Fails if the process has exited.
     pub fn signal(&self, signal: libc::c_int) -> anyhow::Result<()> {
-        // A reaped child's pid may already belong to another process.
-        anyhow::ensure!(self.child.id().is_some(), "{} has ended", self.name);
-        system::signal(self.pid, signal).with_context(|| format!("signalling {}", self.name))
+        system::signal(self.unreaped_pid()?, signal).with_context(|| format!("signalling {}", self.name))
     }
 
-    /// Sends SIGSTOP and waits until the process has stopped. Its sockets stay open but unresponsive.
+    /// A reaped child's pid may already belong to another process.
+    fn unreaped_pid(&self) -> anyhow::Result<libc::pid_t> {
+        anyhow::ensure!(self.child.id().is_some(), "{} has ended", self.name);
+        Ok(self.pid)
+    }
+
+    /// See [`system::freeze`].
     pub fn freeze(&self) -> anyhow::Result<()> {
-        self.signal(libc::SIGSTOP)?;
-        // One thread receives the signal and stops the others, which may keep running for a while on a busy machine.
-        let end = std::time::Instant::now() + FREEZE_DEADLINE;
-        while !system::is_stopped(self.pid) {
-            anyhow::ensure!(std::time::Instant::now() < end, "{} does not stop", self.name);
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        Ok(())
+        system::freeze(self.unreaped_pid()?).with_context(|| format!("freezing {}", self.name))
     }
 
     /// Resumes a frozen process.

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use cluster_tests::real::mcp::{self, PROTOCOL, call, result_text};
-use cluster_tests::real::system::{kill, signal};
+use cluster_tests::real::system::{freeze, kill};
 use cluster_tests::real::{Cluster, Plan, Refusal, Route, Session, marked, upstream, wait_for, wait_until};
 use serde_json::{Value, json};
 
@@ -52,7 +52,7 @@ async fn node_death_retries_streaming_call_only_if_safe() {
     let owner = cluster.owner("a", &session.id).await.unwrap();
     let url = cluster.url(if owner == "b" { "c" } else { "b" });
     assert_eq!(session.count(&url, 1).await.unwrap(), 1);
-    signal(child_of(&cluster, &session).await, libc::SIGSTOP).unwrap();
+    freeze(child_of(&cluster, &session).await).unwrap();
     let read = json!({"jsonrpc": "2.0", "id": 2, "method": "tools/list"});
     let mut safe = session.post_stream(&url, &read).await.unwrap();
     let mut other = session.post_stream(&url, &call(8, "count", json!({}))).await.unwrap();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster_tests::real::mcp::{call, result_text};
-use cluster_tests::real::system::{kill, signal};
+use cluster_tests::real::system::{freeze, kill, signal};
 use cluster_tests::real::{Cluster, Plan, Refusal, Route, Session, upstream, wait_for, wait_until};
 use serde_json::{Value, json};
 
@@ -65,9 +65,10 @@ async fn hung_server_is_replaced_within_its_session() {
     let url = cluster.url("a");
     let session = Session::open(&url).await.unwrap();
     let hung = use_server(Some(&session), &url).await;
-    signal(hung, libc::SIGSTOP).unwrap();
+    freeze(hung).unwrap();
     let (next, told) = whoami(Some(&session), &url).await;
-    assert!(next != hung && told == Some(Refusal::StateLost));
+    assert_ne!(next, hung);
+    assert_eq!(told, Some(Refusal::StateLost));
 }
 
 #[tokio::test]

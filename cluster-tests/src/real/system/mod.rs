@@ -9,6 +9,7 @@ mod linux;
 mod portable;
 
 use std::fmt::{self, Display};
+use std::time::{Duration, Instant};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
@@ -21,6 +22,9 @@ pub use portable::*;
 
 /// Selects the node's system layer. Unlike other settings, nodes inherit it from the test run.
 pub const VARIABLE: &str = "RINGWAY_SYSTEM";
+
+/// Time allowed for SIGSTOP to take effect, normally a few scheduler time slices.
+const FREEZE_DEADLINE: Duration = Duration::from_secs(30);
 
 /// One process, as `ps` would show it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,6 +71,18 @@ pub fn descendants(ancestor: libc::pid_t) -> Vec<ProcessInfo> {
 /// Sends a signal to a process that the test started, directly or through a node.
 pub fn signal(pid: libc::pid_t, signal: libc::c_int) -> nix::Result<()> {
     nix::sys::signal::kill(Pid::from_raw(pid), Signal::try_from(signal)?)
+}
+
+/// Sends SIGSTOP and waits until the process has stopped. Its sockets and pipes stay open but unresponsive.
+pub fn freeze(pid: libc::pid_t) -> anyhow::Result<()> {
+    signal(pid, libc::SIGSTOP)?;
+    // One thread receives the signal and stops the others, which may keep running for a while on a busy machine.
+    let end = Instant::now() + FREEZE_DEADLINE;
+    while !is_stopped(pid) {
+        anyhow::ensure!(Instant::now() < end, "process {pid} does not stop");
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    Ok(())
 }
 
 /// Sends SIGKILL to a process that the test started. Panics if it does not exist.
