@@ -16,6 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use super::trial::{Ended, Trial, trials};
 use crate::day_two::{Office, SERVER};
 use crate::lasting_streams::Notifier;
+use crate::prepare::open_owned_by;
 use crate::sandbox::{SHELL, Shell};
 use crate::upstreams::{self, json_response, mcp_response};
 
@@ -41,6 +42,9 @@ trials! {
     RouteDown: workers_lose_sessions,
     RouteDown: member_asks_for_a_login,
     RouteDown: only_server_is_retired,
+    RouteDown: command_breaks_beside_running_copies,
+    #[ignore = "needs Python, and Linux"]
+    RouteDown: command_serves_http,
     #[ignore = "waits for a minute"]
     RequestsFailing: second_copy_needs_a_lock,
     #[ignore = "waits for a minute, and needs Linux"]
@@ -72,26 +76,57 @@ async fn second_copy_needs_a_lock(trial: Trial) -> Ended {
     let fail = async || assert!(office.open("bob", &url).await.is_err());
 
     let listed = trial.find_while(cluster, "a", "starts once, but not while that copy runs", fail).await;
-    cluster.reload(&format!("{}{}\n", office.config, listed.quoted(r#"state = "shared""#))).await.unwrap();
-    listed.advises("leaves the saved homes unused, and have the running copy's user reconnect");
+    assert!(!listed.0.remedy.contains("shared"), "users must stay apart: {}", listed.0.remedy);
+    cluster.reload(&format!("{}{}\n", office.config, listed.quoted("max_sessions = 1"))).await.unwrap();
+    listed.advises("serves one user at a time");
     first.delete(&url).await.unwrap();
-    wait_for("both users are served", TIMEOUT, async || {
-        let sessions = [office.open("ann", &url).await?, office.open("bob", &url).await?];
-        for session in sessions {
-            session.call(&url, 2, "note", json!({})).await?;
-        }
-        Ok(())
+    wait_for("the second user is served", TIMEOUT, async || {
+        office.open("bob", &url).await?.call(&url, 2, "note", json!({})).await
     })
     .await;
-
-    let states = cluster.admin_json("a", "/v1/state").await.unwrap();
-    for home in states["states"].as_array().unwrap().iter().filter(|state| state["orphaned"].is_string()) {
-        cluster
-            .run_cli("a", &["state", "delete", home["id"].as_str().unwrap(), "--yes"])
-            .await
-            .assert_code(0);
-    }
     listed.ends(cluster, "a").await
+}
+
+/// Only c has no running copy, which shows that the copies at a and b are not to blame.
+async fn command_breaks_beside_running_copies(trial: Trial) -> Ended {
+    let script = places::scratch_file("server.sh", SERVER).unwrap();
+    let route = Route::command(&["sh".to_owned(), script.display().to_string()]);
+    let cluster = Plan::nodes(3).config(format!("sandbox = false\n{route}")).start().await.unwrap();
+    let _running = [open_owned_by(&cluster, "a", "/mcp").await, open_owned_by(&cluster, "b", "/mcp").await];
+    // A shell reads its script as it goes, so the running copies must keep their file.
+    std::fs::remove_file(&script).unwrap();
+    std::fs::write(&script, "echo 'no such module' >&2; exit 3").unwrap();
+
+    let problem = wait_for("one problem names all nodes", TIMEOUT, async || {
+        let open_everywhere = async || {
+            for url in cluster.urls() {
+                let _ = Session::open(&url).await;
+            }
+        };
+        let problem = trial.find_while(&cluster, "a", "no such module", open_everywhere).await;
+        anyhow::ensure!(problem.0.nodes == ["a", "b", "c"], "{:#?}", problem.0);
+        Ok(problem)
+    })
+    .await;
+    let status = cluster.admin_json("a", "/v1/status").await.unwrap();
+    assert_eq!(status["survival"]["may_drain"], json!(["c"]), "{status}");
+
+    problem.advises("repair the route's command");
+    std::fs::write(&script, SERVER).unwrap();
+    problem.ends(&cluster, "a").await
+}
+
+async fn command_serves_http(trial: Trial) -> Ended {
+    let command = ["python3", "-m", "http.server", "--bind", "127.0.0.1", "0"].map(str::to_owned);
+    let config = |route: Route| format!("sandbox = false\n{route}");
+    let route = Route::command(&command).text("start_timeout", "5s");
+    let cluster = Plan::nodes(1).config(config(route)).start().await.unwrap();
+    let problem = trial.find(&cluster, "a", "seems to serve HTTP instead of stdio").await;
+
+    assert!(problem.0.cause.contains("set upstream to its URL"), "{:#?}", problem.0);
+    let upstream = Upstream::fixture().await.unwrap();
+    cluster.reload(&config(Route::upstream(&upstream.url))).await.unwrap();
+    problem.ends(&cluster, "a").await
 }
 
 #[tokio::test]

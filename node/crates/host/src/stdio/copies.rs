@@ -63,31 +63,25 @@ impl RunningCopies {
 
     /// Returns `None` if several copies have run together, so that they are not the cause.
     pub fn remedy(&self, command: &ChildCommand) -> Option<String> {
-        const END_COPY: &str = "have the running copy's user reconnect, or restart its node";
         if self.count > 1 {
             return None;
         }
         if command.state.is_shared() {
-            return Some(format!("the copy has the route's former settings: {END_COPY}"));
+            return Some(
+                "the copy has the route's former settings: have the running copy's user reconnect, or restart its node"
+                    .to_owned(),
+            );
         }
 
+        // One process for all users would work too, but would let them read each other's data.
         let mut run_once = String::new();
-        let mut side_effect = "";
         if command.state.saves_homes {
             run_once += "if only one user's sessions collide, set `state = \"caller\"` on the route; or, ";
-            side_effect = ", which leaves the saved homes unused";
         }
-        // A shared server can't get each caller's values.
-        run_once += &if command.request_keys.is_empty() && command.account.is_none() {
-            format!(
-                "if all users may share one process and its data, set `state = \"shared\"` on the route{side_effect}, and {END_COPY}"
-            )
-        } else {
-            "set `max_sessions = 1` on the route, so that each node serves one user at a time".to_owned()
-        };
+        run_once += "set `max_sessions = 1` on the route, so that each node serves one user at a time";
         Some(if self.ports.is_empty() {
             format!(
-                "a copy may hold a lock: give each its own files, or, {run_once}. If a single copy fails too, repair the command"
+                "if the command has broken since that copy started, repair it. Otherwise the copy may hold a lock: give each its own files, or, {run_once}"
             )
         } else {
             let variable = self.port_variable(command);

@@ -42,7 +42,7 @@ impl ExplainedDenial {
                 "installed packages are read-only: point the server to {state} or its home, or set `install = false`"
             }
             DenialCause::Hidden => {
-                "the path belongs to the node or to another server; only `sandbox = false` allows it, and exposes all users' data"
+                "the path belongs to the node or to another server; give the program a path of its own, such as one in its home"
             }
             DenialCause::ClosedPort(port) => &format!(
                 "the port is the node's or another route's, whose rules a direct connection would evade; if all users of \

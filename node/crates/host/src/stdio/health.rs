@@ -413,8 +413,22 @@ impl ChildMonitor {
         let is_silent = self.got_request.is_cancelled() && !self.has_written.load(Relaxed);
         if self.is_starting.load(Relaxed) && is_silent {
             let cause = StartFailure::Silent { seconds: waited.as_secs_f64().round() as u32 };
-            self.record_failure(Some(cause), cause.to_string());
+            self.record_failure(Some(cause), format!("{cause}{}", self.describe_ports()));
         }
+    }
+
+    /// Continues the sentence about a silent child, if it listens on a port instead.
+    fn describe_ports(&self) -> String {
+        let processes = &self.watched.server.processes;
+        let ports = processes.system.listening_ports(&processes.list());
+        if ports.is_empty() {
+            return String::new();
+        }
+        format!(
+            ", but listens on port {}, so it seems to serve HTTP instead of stdio: choose its stdio transport in the \
+             command, or run it yourself and set upstream to its URL",
+            ringway_text::join_list(ports)
+        )
     }
 
     fn mark_start_finished(&self) {
