@@ -16,7 +16,7 @@ use anyhow::Context;
 use clients::ClientService;
 use closed_ports::ClosedPorts;
 use components::{Components, Telemetry};
-use operators::{AdminService, build_admin_guard};
+use operators::{AdminService, StatusSources, build_admin_guard};
 use peers::{PeerService, broadcast_events};
 use proto::id::{Incarnation, NodeRef, Tag};
 use proto::wire::{NodeInfo, Phase};
@@ -147,13 +147,16 @@ impl Node {
         }
 
         let restart = RestartCheck::new(&config, &source, sockets.peer_port, components.host.clone());
+        let plain_clients = sockets.clients.plain_clients.clone();
+        // `ringway drain` returns when the admin port closes. That must not precede the release of the other ports.
+        sockets.operators.hold_port_until_exit().context("admin")?;
         let clients =
             ClientService::start(&config, source, closed_ports, sockets.clients, &components, &mut tasks)?;
         let admin = AdminService::start(
             sockets.operators,
             guard,
             clients.front.clone(),
-            (commands, restart),
+            StatusSources { commands, restart, plain_clients },
             &components,
             &mut tasks,
         );

@@ -135,6 +135,35 @@ impl Links {
         self.set_neighbors(links, mac).await
     }
 
+    /// Silently drops the packets above 1,000 bytes on these links, as a tunnel with a wrong MTU does. Needs `nft`.
+    pub async fn drop_large_packets(&self, links: &BTreeSet<Link>) -> anyhow::Result<()> {
+        for (from, to) in links {
+            let rule = format!("ip saddr {} meta length > 1000 drop", self.peer_address(from));
+            self.nft(
+                to,
+                &format!(
+                    "table ip sizes {{ chain input {{ type filter hook input priority 0; {rule}; }}; }}"
+                ),
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    pub async fn pass_large_packets(&self) -> anyhow::Result<()> {
+        for name in self.nodes.keys() {
+            self.nft(name, "flush ruleset").await?;
+        }
+        Ok(())
+    }
+
+    async fn nft(&self, name: &str, script: &str) -> anyhow::Result<()> {
+        let wrapper = self.command_prefix(name);
+        let mut command = Command::new(&wrapper[0]);
+        command.args(&wrapper[1..]).args(["nft", script]);
+        run_with_stdin(command, "").await
+    }
+
     /// Starts dropping a random share of every node's packets to its peers.
     pub(super) async fn start_loss(&self) -> anyhow::Result<()> {
         for name in self.nodes.keys() {

@@ -130,7 +130,7 @@ async fn every_node_reports_the_same_session_owner() {
         assert_eq!((&expected["valid"], &expected["state"]), (&json!(true), &json!("live")), "{expected}");
         assert_eq!(expected["home"], owner.as_str(), "the session has not moved: {expected}");
         assert!(expected["epoch"].is_u64() && expected["successors"].is_array(), "{expected}");
-        let listed = cluster.admin_json(&owner, "/v1/sessions").await.unwrap();
+        let listed = cluster.admin_json(&owner, "/v1/sessions?scope=node").await.unwrap();
         for row in listed["sessions"].as_array().unwrap() {
             let found = run_cli_json(&cluster, "a", &["locate", "--key", row["id"].as_str().unwrap()]).await;
             assert_eq!((&found["kind"], &found["owner"]), (&json!("session"), &json!(owner)), "{found}");

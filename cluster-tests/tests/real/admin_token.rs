@@ -64,7 +64,7 @@ async fn token_guards_all_but_health_and_is_reloaded() {
     let log = cluster.node("a").process.log();
     assert!(!log.contains(TOKEN), "the token is in the log");
     let paths = known_paths(&cluster, Some(TOKEN)).await;
-    assert_eq!(paths.len(), 41, "{paths:?}");
+    assert_eq!(paths.len(), 45, "{paths:?}");
     for (path, method) in &paths {
         // An accepted drain request would stop the node.
         let is_open = matches!(path.as_str(), "/livez" | "/readyz");

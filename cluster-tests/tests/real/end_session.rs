@@ -153,7 +153,7 @@ async fn lookup_explains_session_location_or_loss() {
     let kept = Session::open(&at("/mcp")).await.unwrap();
     let (found, output) = explanation(&cluster, &kept.id).await;
     let home = found["owner"].as_str().unwrap().to_owned();
-    assert!(output.contains(&format!("lives on {home}")) && output.contains("home lives"), "{output}");
+    assert!(output.contains(&format!("Its owner is {home}")) && output.contains("home lives"), "{output}");
     let (found, output) = explanation(&cluster, &closed.id).await;
     assert_eq!(found["state"], "closed");
     assert!(output.contains("its client ended it"), "{output}");

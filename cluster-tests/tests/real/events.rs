@@ -104,7 +104,7 @@ async fn every_node_reports_death_and_takeover_counts() {
 async fn drain_reports_start_progress_end_and_no_death() {
     let HttpSetup { mut cluster, upstreams: _upstreams } = counting_cluster(3, 1).await;
     cluster.open_sessions(6).await;
-    let rows = cluster.admin_json("c", "/v1/sessions").await.unwrap();
+    let rows = cluster.admin_json("c", "/v1/sessions?scope=node").await.unwrap();
     let owned = rows["sessions"].as_array().unwrap().len();
     let mut streams = Vec::new();
     for name in ["a", "b"] {
@@ -171,7 +171,10 @@ async fn seed_stopping_during_join_emits_no_death_event() {
     let HttpSetup { mut cluster, upstreams: _upstreams } = counting_cluster(1, 1).await;
     cluster.add("b", &[]).await.unwrap();
     let log = |cluster: &Cluster| cluster.node("b").process.log();
-    wait_until("b knows a", TIMEOUT, async || log(&cluster).contains("a node has joined")).await;
+    let knows_a = async || {
+        cluster.admin_json("b", "/v1/members").await.is_ok_and(|list| list["members"][1].is_object())
+    };
+    wait_until("b knows a", TIMEOUT, knows_a).await;
     assert!(cluster.drain("a", Duration::from_secs(30)).await.unwrap().success());
     wait_until("a has left", TIMEOUT, async || log(&cluster).contains("a node has left")).await;
     assert!(!log(&cluster).contains("has died"), "{}", log(&cluster));

@@ -75,6 +75,7 @@ mod new_sessions;
 mod no_quorum;
 mod node_identity;
 mod old_landlock;
+mod operators;
 mod orphans;
 mod outgoing_proxy;
 mod own_servers;

@@ -157,12 +157,14 @@ async fn assert_grouped_sessions(team: &Team) {
         let text = team.output(&arguments, |text| text.contains("3 sessions")).await;
         let lines: Vec<_> = text.lines().collect();
         let last_word = |line: &str| line.rsplit(' ').next().unwrap().to_owned();
+        let caller_at = lines[0].find("CALLER").unwrap();
+        let caller = |line: &str| line[caller_at..].split(' ').next().unwrap().to_owned();
         assert!(lines[1].starts_with("rw1.") && lines[1].contains("/mcp"), "{text}");
         for node in &lines[2..4] {
-            assert!(node.starts_with("  rw1.") && last_word(node) == last_word(lines[1]), "{text}");
+            assert!(node.starts_with("  rw1.") && caller(node) == caller(lines[1]), "{text}");
         }
         assert!(text.contains("per caller") && text.contains("--after") == has_more, "{text}");
-        callers.push(last_word(lines[1]));
+        callers.push(caller(lines[1]));
         after = last_word(lines[4]);
     }
     callers.sort();

@@ -249,3 +249,34 @@ async fn untrusted_certificate_names_a_remedy() {
     let text = output.stdout + &output.stderr;
     assert!(text.contains("UnknownIssuer") && text.contains("SSL_CERT_FILE"), "{text}");
 }
+
+#[tokio::test]
+async fn tls_is_turned_on_without_cutting_off_clients() {
+    let (authority, upstream) = (Authority::new(), Upstream::fixture().await.unwrap());
+    let (tls, route) = (authority.renew(), Route::upstream(&upstream.url));
+    let mut cluster = Plan::nodes(2).config(route.to_string()).start().await.unwrap();
+    let plain = Session::open(&cluster.url("a")).await.unwrap();
+    let restart_with = async |cluster: &mut Cluster, tls: &str| {
+        cluster.write_config(&format!("{tls}{route}")).unwrap();
+        for node in ["a", "b"] {
+            cluster.drain(node, TIMEOUT).await.unwrap();
+            cluster.join(node).await.unwrap();
+        }
+    };
+
+    restart_with(&mut cluster, &tls.replace(" }", ", allow_plain = true }")).await;
+    let secure =
+        Session::open_as(http::Client::with_tls(authority.client(&["h2"])), &cluster.url("b")).await.unwrap();
+    for session in [&plain, &secure] {
+        session.assert_counts(&cluster.urls(), 1).await;
+    }
+    let stream = plain.listen(&cluster.url("b")).await.unwrap();
+    let summary = async || cluster.admin_json("a", "/v1/status").await.unwrap()["summary"].to_string();
+    wait_until("the stream counts", TIMEOUT, async || summary().await.contains("open connections: 1.")).await;
+    drop(stream);
+    wait_until("no client is left", TIMEOUT, async || summary().await.contains("open connections: 0.")).await;
+
+    restart_with(&mut cluster, &tls).await;
+    secure.assert_counts(&cluster.urls(), 3).await;
+    assert!(plain.count(&cluster.url("a"), 3).await.is_err());
+}

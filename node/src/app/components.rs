@@ -17,6 +17,7 @@ use ringway_config::{Config, HiddenResources, ProjectDir, ServedRoutes};
 use ringway_gateway::GatewayParts;
 use ringway_gateway::backends::{Backends, BackendsParts, LateGateway, RemoteLinks};
 use ringway_gateway::callers::authenticator::{AuthContext, Authenticator};
+use ringway_gateway::callers::blocks::{self, Blocks};
 use ringway_gateway::callers::directory::CallerDirectory;
 use ringway_gateway::callers::stream_credential::LatestAuth;
 use ringway_gateway::cluster_queries::ClusterQueries;
@@ -103,6 +104,7 @@ pub(super) struct Components {
     pub(super) nodes: Nodes,
     pub(super) call_limits: Arc<CallLimits>,
     pub(super) callers: Arc<CallerDirectory>,
+    pub(super) blocks: Arc<Blocks>,
     pub(super) states: Arc<States>,
     pub(super) accounts: Arc<Accounts>,
     pub(super) host: Arc<Host>,
@@ -139,7 +141,14 @@ impl Components {
         let nodes = Nodes::new(cluster.clone(), Arc::new(links.clone()));
 
         let state_dir = (!store.is_volatile).then(|| config.state_folders.parent.clone());
-        let context = AuthContext { names: names.clone(), seal_keys: cluster.seal.clone(), state_dir };
+        let blocks = Blocks::load(nodes.clone(), state_dir.is_some().then(|| blocks::file_of(config)))?;
+        let context = AuthContext {
+            names: names.clone(),
+            blocked: blocks.subscribe(),
+            knows_blocks: blocks.caught_up.clone(),
+            seal_keys: cluster.seal.clone(),
+            state_dir,
+        };
         let auth = Arc::new(Authenticator::new(context).updated(&routes, config.trusted_proxies.clone())?);
         let latest_auth = LatestAuth::new(routes.clone(), auth.clone());
 
@@ -219,6 +228,7 @@ impl Components {
             call_limits: Arc::new(CallLimits::new(nodes.clone())),
             nodes,
             callers,
+            blocks,
             states,
             accounts,
             host,
@@ -250,6 +260,7 @@ impl Components {
         tasks.spawn_essential("the revocation of grants stopped", accounts.clone().run_revocations());
         let grants = backends.clone().enforce_grants(self.latest_auth.clone());
         tasks.spawn_essential("the check of grants stopped", grants);
+        tasks.spawn_essential("the list of blocked users stopped", self.blocks.clone().run());
         tasks.spawn_essential("the stand-in task stopped", sessions.stand_in.clone().run());
         tasks.spawn_essential("the watching of replicas stopped", self.web.callers.clone().run());
         tasks.spawn(warn_of_orphans(backends.clone(), states.clone(), project));

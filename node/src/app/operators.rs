@@ -7,7 +7,7 @@ use ringway_admin::config_drift;
 use ringway_admin::{Admin, AdminGuard, BearerToken, LISTENERS_MAX, RestartCheck};
 use ringway_config::{AdminToken, Config};
 use ringway_gateway::events::Events;
-use ringway_gateway::front::{Front, Listener};
+use ringway_gateway::front::{Front, Listener, PlainClients};
 use ringway_lifecycle::drain::RunningListener;
 use ringway_lifecycle::membership::command_check::CommandCheck;
 use ringway_state::restoration::Restoration;
@@ -24,13 +24,20 @@ pub(super) struct AdminService {
     pub(super) drain_rx: mpsc::Receiver<Duration>,
 }
 
+/// What only the list of problems reads.
+pub(super) struct StatusSources {
+    pub(super) commands: Arc<CommandCheck>,
+    pub(super) restart: Arc<RestartCheck>,
+    pub(super) plain_clients: Option<Arc<PlainClients>>,
+}
+
 impl AdminService {
     /// Serves operators on `listener`, and starts the tasks whose results only operators see or change.
     pub(super) fn start(
         listener: Listener,
         guard: Arc<AdminGuard>,
         front: Arc<ArcSwap<Front>>,
-        (commands, restart): (Arc<CommandCheck>, Arc<RestartCheck>),
+        StatusSources { commands, restart, plain_clients }: StatusSources,
         components: &Components,
         tasks: &mut Tasks,
     ) -> Self {
@@ -58,6 +65,7 @@ impl AdminService {
             commands,
             web: components.web.clone(),
             restart,
+            plain_clients,
             probes: Default::default(),
             places: components.places.clone(),
             list_cache: components.list_cache.clone(),
@@ -72,6 +80,7 @@ impl AdminService {
             states: components.states.clone(),
             accounts: components.accounts.clone(),
             callers: components.callers.clone(),
+            blocks: components.blocks.clone(),
             nodes: components.nodes.clone(),
             links: components.links.clone(),
             metrics: metrics.clone(),

@@ -11,6 +11,7 @@ pub(super) fn of_node(components: &Components, clients: &ClientService, admin: &
     services.add(&components.cluster);
     services.add(&components.callers);
     services.add(&components.failures);
+    components.blocks.offer(&mut services);
     components.host.offer(&mut services);
     components.backends.offer(&mut services);
     components.sessions.offer(&mut services);

@@ -41,7 +41,8 @@ impl Sockets {
         let (tls, cert_reloader) =
             config.tls.clone().map(ServerTls::open).transpose().context("tls")?.unzip();
         let clients = front::bind(config.listen, config.limits, tls, failures.clone()).await;
-        let clients = clients.with_context(|| listen_context(config.listen))?;
+        let mut clients = clients.with_context(|| listen_context(config.listen))?;
+        clients.plain_clients = config.tls_allows_plain.then(Arc::default);
         clients.proxy_senders.configure(config);
 
         let limits = Limits {

@@ -10,6 +10,7 @@ use ringway_cluster::queries::{NoAnswer, Nodes, Query, Wait};
 use ringway_cluster::{Cluster, Links};
 use ringway_gateway::backends::ListKnownReplicas;
 use ringway_gateway::callers::account_changes::AccountChanged;
+use ringway_gateway::callers::blocks::SaveBlock;
 use ringway_gateway::cluster_queries::replica_users::ListReplicaUsers;
 use ringway_gateway::failures::SessionClosing;
 use ringway_gateway::front::response::late_refusals::LateRefusal;
@@ -78,6 +79,15 @@ async fn every_query_follows_the_rule_for_silence() {
     peers.check(from::<admin::GetBelongings>(json!(caller)), ANSWERED).await;
     peers.check(from::<admin::StopServers>(json!(caller)), ANSWERED).await;
     peers.check(from::<admin::DeleteHomes>(json!(caller)), ANSWERED).await;
+    peers.check(from::<admin::FindCalls>(json!({"selection": {}, "limit": 1})), Err(NoAnswer::Older)).await;
+    peers
+        .check(from::<admin::CountCalls>(json!({"selection": {}, "by": "tool"})), Err(NoAnswer::Older))
+        .await;
+    peers.check(from::<admin::ListEvents>(json!({"since_ms": 0})), Err(NoAnswer::Older)).await;
+    peers.check(from::<admin::Echo>(json!("")), Err(NoAnswer::Older)).await;
+    peers.check(admin::ProbeReplicas, Err(NoAnswer::Older)).await;
+    let block = json!({"caller": caller, "name": null, "is_lifted": false, "at_ms": 1});
+    peers.check(from::<SaveBlock>(block), Err(NoAnswer::Older)).await;
 
     let (digest, second) = ([3_u8; 32], Duration::from_secs(1));
     peers.check(from::<AccountChanged>(json!({"route": "/mcp", "caller": caller})), ANSWERED).await;

@@ -83,6 +83,8 @@ pub enum Field {
     ListedIds = 34,
     /// In `ForwardHead`: for how many milliseconds the request has waited at its entry node.
     Waited = 35,
+    /// In `SessionsListed`: the names of the sessions' replicas.
+    ListedReplicas = 36,
 }
 
 /// A set of encoded extension fields, known or not. An empty set, the usual case, takes one word.

@@ -273,6 +273,12 @@ impl SealKeys {
         }
     }
 
+    /// Returns whether the secret that has sealed a session's id may be among these.
+    pub fn may_open(&self, birth: &Birth) -> bool {
+        birth.may_need_secret(self.used_secret())
+            || self.other_secrets().iter().any(|other| birth.may_need_secret(*other))
+    }
+
     /// Returns a session's display name for operators. Only its last character may differ from the [`short_id`] id.
     pub fn short_id(&self, nonce: Nonce) -> String {
         format!("{PREFIX}{}", BASE64URL_NOPAD.encode(&[&[self.keys[0].0][..], &nonce.0].concat()))

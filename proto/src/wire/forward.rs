@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// Header names and values in order, borrowed from the received bytes. Names are ASCII; released nodes decode them as
 /// strings.
@@ -113,7 +114,7 @@ pub struct ForwardHead<'a> {
     /// The client's address, for the log.
     #[serde(skip)]
     pub client: Option<IpAddr>,
-    /// Whether the response should name its upstream, for the audit trail.
+    /// Whether the response should name its upstream. Only a node of 0.8.0 needs to be asked.
     #[serde(skip)]
     pub wants_upstream: bool,
     /// Whether to open a translated session if the server has no sessions.
@@ -162,9 +163,9 @@ pub struct ForwardResponseHead<'a> {
     pub status: u16,
     #[serde(borrow, serialize_with = "headers")]
     pub headers: Headers<'a>,
-    /// The upstream that responded, if the entry node requested it.
+    /// The upstream that responded.
     #[serde(skip)]
-    pub upstream: Option<String>,
+    pub upstream: Option<Arc<str>>,
     /// Whether the responding node has the whole body, so that waiting for its end takes only the time of the transfer.
     #[serde(skip)]
     pub is_body_ready: bool,
@@ -272,7 +273,7 @@ impl WireMessage for ForwardResponseHead<'_> {
     }
 
     fn apply_fields(&mut self, fields: &ExtensionFields) {
-        self.upstream = fields.get(Field::Upstream);
+        self.upstream = fields.get::<&str>(Field::Upstream).map(Arc::from);
         self.is_body_ready = fields.get(Field::BodyIsReady).unwrap_or_default();
         self.is_body_framed = fields.get(Field::BodyIsFramed).unwrap_or_default();
     }
@@ -391,7 +392,7 @@ mod tests {
     fn client_address_and_upstream_need_extension_fields() {
         let client = Some(IpAddr::from([10, 1, 2, 3]));
         let forward = ForwardHead { client, wants_upstream: true, ..forward_head() };
-        let upstream = Some("http://10.0.0.7:3001/mcp".to_owned());
+        let upstream = Some("http://10.0.0.7:3001/mcp".into());
         let response = ForwardResponseHead {
             view: Fingerprint(7),
             sessions: 0,

@@ -80,6 +80,8 @@ pub enum StreamCode {
     Leaving = 3,
     /// A newer request has taken over the stream.
     Displaced = 4,
+    /// The caller has lost the right to the response.
+    Withdrawn = 5,
 }
 
 /// Why a QUIC connection was closed.

@@ -49,6 +49,9 @@ pub struct SessionReport {
     /// The member sessions of a merged session. Sent in an extension field.
     #[serde(skip)]
     pub members: Vec<Nonce>,
+    /// The name of the replica that has the session. Sent in an extension field.
+    #[serde(skip)]
+    pub replica: Option<Arc<str>>,
 }
 
 /// The status of a session's server process.
@@ -75,7 +78,8 @@ impl SessionReport {
     /// The approximate length on the wire.
     pub fn wire_len(&self) -> usize {
         let upstream = self.birth.upstream.as_ref().map_or(0, |birth| birth.url.len() + birth.session.len());
-        let labels = [&self.client, &self.protocol].into_iter().flatten().map(|label| label.len());
+        let labels =
+            [&self.client, &self.protocol, &self.replica].into_iter().flatten().map(|label| label.len());
         112 + upstream
             + self.birth.fields.len()
             + labels.sum::<usize>()
@@ -198,6 +202,9 @@ pub(super) type ServersField = Vec<(u32, ServerReport)>;
 /// the ids again, and AES-GCM must not seal two different texts with one nonce.
 pub(super) type IdsField = Vec<(u32, ExtensionFields)>;
 
+/// The value of [`Field::ListedReplicas`]: each replica's name, with the index of its session in the list.
+pub(super) type ReplicasField = Vec<(u32, Arc<str>)>;
+
 impl WireMessage for SessionsListed {
     const KIND: FrameKind = FrameKind::SessionsListed;
 
@@ -218,6 +225,11 @@ impl WireMessage for SessionsListed {
         if !ids.is_empty() {
             fields.set(Field::ListedIds, &ids);
         }
+        let replicas = (0u32..).zip(&self.sessions);
+        let replicas = Vec::from_iter(replicas.filter_map(|(index, it)| Some((index, it.replica.as_ref()?))));
+        if !replicas.is_empty() {
+            fields.set(Field::ListedReplicas, &replicas);
+        }
         fields
     }
 
@@ -235,6 +247,11 @@ impl WireMessage for SessionsListed {
         for (index, id_fields) in fields.get::<IdsField>(Field::ListedIds).unwrap_or_default() {
             if let Some(session) = self.sessions.get_mut(index as usize) {
                 session.birth.fields = id_fields;
+            }
+        }
+        for (index, replica) in fields.get::<ReplicasField>(Field::ListedReplicas).unwrap_or_default() {
+            if let Some(session) = self.sessions.get_mut(index as usize) {
+                session.replica = Some(replica);
             }
         }
     }
@@ -279,6 +296,7 @@ mod tests {
             protocol: Some("2025-11-25".into()),
             server: ServerReport::default(),
             members: Vec::new(),
+            replica: None,
         }
     }
 
@@ -336,9 +354,10 @@ mod tests {
     ];
 
     #[test]
-    fn server_status_travels_in_a_field() {
+    fn server_status_and_replica_travel_in_fields() {
         let server = ServerReport { is_asleep: true, saved: Some((300, 7)) };
-        let sessions = vec![report(None, "a"), SessionReport { server, ..report(None, "b") }];
+        let replica = Some("http://u/".into());
+        let sessions = vec![report(None, "a"), SessionReport { server, replica, ..report(None, "b") }];
         let listed = SessionsListed { digest: 7, sessions, more: false };
         let frame = codec::encode_frame(&listed).expect("short enough");
         assert_eq!(codec::read(&frame), Ok(listed));

@@ -251,7 +251,7 @@ proptest! {
             caller_values: None,
         };
         assert_round_trip(&forward, &mut Vec::new())?;
-        let response = ForwardResponseHead { view, sessions, status, headers, upstream, is_body_ready: false, is_body_framed: false };
+        let response = ForwardResponseHead { view, sessions, status, headers, upstream: upstream.map(Into::into), is_body_ready: false, is_body_framed: false };
         assert_round_trip(&response, &mut Vec::new())?;
     }
 

@@ -105,6 +105,7 @@ fn format_fields(tracer: &mut Tracer) -> String {
         UnusedInEpoch => u32,
         ListedIds => listing::IdsField,
         Waited => u64,
+        ListedReplicas => listing::ReplicasField,
     )
 }
 

@@ -251,6 +251,7 @@ async fn accounts_outlive_the_secret_but_not_their_revocation() {
         .await
         .assert_code(1);
     cluster.run_cli("b", &["remove-user", "user2", "--yes"]).await.assert_code(0);
+    cluster.run_cli("b", &["unblock", "user2"]).await.assert_code(0);
     cluster.kill_and_detect("c").await.unwrap();
     cluster.run_cli("b", &["accounts", "--revoke", "--caller", "user1", "--yes"]).await.assert_code(0);
     cluster.join("c").await.unwrap();

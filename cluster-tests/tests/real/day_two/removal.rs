@@ -57,7 +57,7 @@ async fn removes_one_user_and_leaves_the_other() {
     let _running = sessions[0].post_stream(&urls[0], &call(9, "saved_hangs", json!({}))).await.unwrap();
     let removed = cluster.run_cli("c", &["remove-user", "bob", "--yes"]).await.assert_code(0).stdout;
     assert!(
-        removed.contains("4 states") && removed.contains("The API key of bob is still valid"),
+        removed.contains("4 states") && removed.contains("The API key of bob is still listed"),
         "{removed}"
     );
     assert!(homes.iter().all(|home| !std::fs::exists(home).unwrap()));
@@ -65,6 +65,8 @@ async fn removes_one_user_and_leaves_the_other() {
         let list = cluster.admin_json("b", list).await.unwrap().to_string();
         assert!(list.contains("\"ann\"") && !list.contains(before["caller"].as_str().unwrap()), "{list}");
     }
+    assert!(removed.contains("bob is blocked") && office.open("bob", &urls[0]).await.is_err(), "{removed}");
+    cluster.run_cli("a", &["unblock", "bob"]).await.assert_code(0);
     for session in &sessions {
         session.assert_not_found(&urls).await;
     }
@@ -98,7 +100,10 @@ async fn absent_node_is_named_and_cleaned_later() {
 
     let other = cluster.names().remove(0);
     let partial = cluster.run_cli(&other, &["remove-user", "bob", "--yes"]).await.assert_code(1).stdout;
-    assert!(partial.contains(&format!("Absent: {absent}.")) && !partial.contains("still valid"), "{partial}");
+    assert!(
+        partial.contains(&format!("Absent: {absent}.")) && !partial.contains("still listed"),
+        "{partial}"
+    );
     assert!(std::fs::exists(path).unwrap());
 
     cluster.join(absent).await.unwrap();
@@ -129,7 +134,8 @@ async fn ambiguous_name_deletes_nothing() {
             .contains("several users")
     );
     let removed = cluster.run_cli("a", &["remove-user", "token:bob", "--yes"]).await.assert_code(0).stdout;
-    assert!(removed.contains("1 session, 1 server") && removed.contains("until the issuer"), "{removed}");
+    assert!(removed.contains("1 session, 1 server") && removed.contains("bob is blocked"), "{removed}");
+    cluster.run_cli("a", &["unblock", "token:bob"]).await.assert_code(0);
     by_token.assert_not_found(&cluster.urls()).await;
     assert_eq!(by_key.post(&url, &call(2, "other", json!({}))).await.unwrap().status, 200);
 }

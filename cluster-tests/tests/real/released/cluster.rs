@@ -18,7 +18,8 @@ pub(super) async fn interface() -> BTreeSet<String> {
     let mcp = || Route::upstream(&server.url);
     let recorded = Route::upstream(&recorder.url()).at("/recorded");
     let plain = Route::plain("/plain", &recorder.url());
-    let routes = [mcp(), mcp().at("/full").number("max_sessions", 0), recorded, plain];
+    let keyed = mcp().at("/keyed").table("affinity", &[("query", "k")]);
+    let routes = [mcp(), mcp().at("/full").number("max_sessions", 0), recorded, plain, keyed];
     let cluster = Plan::nodes(2).routes(&routes).start().await.unwrap();
     let mut events = EventCollector::listen(cluster.node("a"), &[]).await;
     let third = EventNode::join(&cluster, &routes).await;

@@ -42,6 +42,8 @@ trials! {
     #[ignore = "needs root"]
     LinkRelayed: relayed_link_is_repaired_as_root,
     #[ignore = "needs root"]
+    LinkStalled: link_drops_large_packets_as_root,
+    #[ignore = "needs root"]
     PortLocal: local_port_opens_as_root,
     SeedUnusable: drained_seed_is_forgotten,
     SeedUnusable: closed_seed_starts,
@@ -404,4 +406,18 @@ async fn keep_connecting(nodes: tokio::sync::watch::Receiver<Vec<SocketAddr>>) {
 #[cfg(not(target_os = "linux"))]
 fn in_own_network(_: impl AsyncFnOnce() -> Ended) -> Ended {
     panic!("this test needs Linux")
+}
+
+async fn link_drops_large_packets_as_root(trial: Trial) -> Ended {
+    in_own_network(async move || {
+        let (cluster, links) = start_on_hosts(&["a", "b", "c"]).await;
+        links.drop_large_packets(&both_directions(&[("a", "b")])).await.unwrap();
+        // A node at the link has the same diagnosis as the third one.
+        trial.find(&cluster, "a", "between a and b").await;
+        let problem = trial.find(&cluster, "c", "between a and b").await;
+
+        problem.advises("let packets of 1,280 bytes pass");
+        links.pass_large_packets().await.unwrap();
+        problem.ends(&cluster, "c").await
+    })
 }

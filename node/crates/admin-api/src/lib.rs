@@ -3,9 +3,13 @@
 //! The node may be older or newer than the command. So missing fields have defaults, unknown fields are ignored, and
 //! words such as a phase are strings. `--json` prints the response as it was received.
 
+mod attribution;
+mod calls;
 mod problem_kind;
 mod service;
 
+pub use attribution::{Attribution, Filter};
+pub use calls::*;
 pub use problem_kind::{CRITICAL, ProblemKind, WARNING};
 pub use service::*;
 
@@ -46,6 +50,8 @@ pub struct ListedNode {
     pub listen: String,
     pub peer: String,
     pub admin: String,
+    /// Where a browser finds the node's dashboard. `None` if only the node's own host reaches it, and peers are elsewhere.
+    pub dashboard: Option<String>,
     pub sessions: u32,
     pub version: String,
     pub wire: u8,
@@ -92,7 +98,8 @@ pub struct ZoneSurvival {
 #[serde(default)]
 pub struct Session {
     pub id: String,
-    pub route: Option<String>,
+    #[serde(flatten)]
+    pub attribution: Attribution,
     pub owner: String,
     pub epoch: u32,
     pub state: String,
@@ -100,8 +107,6 @@ pub struct Session {
     pub idle_s: u32,
     pub streams: u32,
     pub client: Option<String>,
-    pub caller: Option<String>,
-    pub caller_name: Option<String>,
     pub caller_state: Option<String>,
     pub shared_state: Option<String>,
     pub protocol: Option<String>,

@@ -30,6 +30,7 @@ macro_rules! kinds {
 
 kinds! {
     NodeParked = "node_parked", CRITICAL;
+    LinkStalled = "link_stalled", CRITICAL;
     NodeSilent = "node_silent", CRITICAL;
     NodeOverloaded = "node_overloaded", CRITICAL;
     PortUnreachable = "port_unreachable", CRITICAL;

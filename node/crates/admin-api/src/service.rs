@@ -1,5 +1,6 @@
 //! Responses about problems, failed requests and users.
 
+use crate::Attribution;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -121,14 +122,13 @@ pub struct FailedRequest {
     pub at: u64,
     pub ms: u64,
     pub node: String,
-    pub caller: Option<String>,
-    pub caller_name: Option<String>,
+    #[serde(flatten)]
+    pub attribution: Attribution,
     pub client: Option<String>,
     pub session: Option<String>,
-    pub route: Option<String>,
-    pub via: Option<String>,
     pub method: Option<String>,
-    pub tool: Option<String>,
+    /// The number of later failures of this kind, which have no entry of their own.
+    pub repeats: u64,
     pub reason: String,
     pub cause: String,
     pub stderr: Vec<String>,
@@ -149,6 +149,7 @@ pub struct User {
     pub keys: Vec<Belonging>,
     /// The issuer or proxy that decides whether the user has access.
     pub admitted_by: Option<String>,
+    pub blocked: bool,
     /// The nodes that may have more.
     pub absent: Vec<String>,
 }
@@ -194,6 +195,37 @@ impl User {
     pub fn has_data(&self) -> bool {
         self.data().iter().any(|(_, items)| !items.is_empty())
     }
+}
+
+/// `GET /v1/blocks`.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BlockList {
+    pub blocks: Vec<BlockedUser>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BlockedUser {
+    pub caller: String,
+    pub caller_name: Option<String>,
+    /// Unix time in milliseconds.
+    pub since: u64,
+}
+
+/// `PUT` and `DELETE /v1/blocks/NAME`.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BlockChange {
+    pub caller: String,
+    pub caller_name: Option<String>,
+    pub blocked: bool,
+    /// The nodes that have not confirmed the change. Each gets it when it is back in touch.
+    pub unreachable: Vec<String>,
+    /// The nodes that don't run. Each gets the change when it starts beside one that has it.
+    pub stopped: Vec<String>,
+    /// The nodes that apply the change, but could not write it to their `state_dir`.
+    pub unsaved: Vec<String>,
 }
 
 /// `GET` and `DELETE /v1/accounts`.

@@ -9,7 +9,12 @@ use std::collections::HashMap;
 /// Sets `caller_name` to the name of the row's `caller`, or to null if no node knows it. If that name is an alias,
 /// `caller_subject` has the token's subject.
 pub(super) async fn add_names(admin: &Admin, rows: &mut Value) {
-    let Some(rows) = rows.as_array_mut() else { return };
+    if let Some(rows) = rows.as_array_mut() {
+        add_names_to(admin, rows).await;
+    }
+}
+
+pub(super) async fn add_names_to(admin: &Admin, rows: &mut [Value]) {
     let has_aliases = admin.callers.has_aliases();
     let needs_lookup = |row: &Value| row["caller_name"].is_null() || has_aliases;
     let callers: Vec<_> = rows.iter().filter(|row| needs_lookup(row)).filter_map(caller_of).collect();

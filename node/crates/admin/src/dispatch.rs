@@ -6,7 +6,8 @@ use super::respond::{denied_response, error_response, ok_response};
 use super::routes::Resource;
 use super::{Admin, accounts, backup, drain, events, forget, health, history, lookup, membership, page};
 use super::{
-    callers, failures, retired, servers, service, sessions, state, status, stderr, traffic, upstreams, users,
+    blocks, callers, calls, failures, retired, servers, service, sessions, state, status, stderr, traffic,
+    upstreams, users,
 };
 use crate::guard::Audience;
 use hyper::{Method, StatusCode};
@@ -61,6 +62,9 @@ impl Admin {
             }
             Resource::Status => ok_response(&json!(boxed(status::of_cluster(self)).await)),
             Resource::Failures => ok_response(&boxed(failures::list_failures(self, query)).await?),
+            Resource::Calls => ok_response(&boxed(calls::list_calls(self, query)).await?),
+            Resource::Blocks => ok_response(&json!(blocks::list_blocks(self))),
+            Resource::Block => boxed(blocks::handle(self, method, rest)).await,
             Resource::Accounts => ok_response(&boxed(accounts::handle(self, method, query)).await?),
             Resource::Users => ok_response(&boxed(users::list_users(self)).await),
             Resource::User => boxed(users::handle(self, method, rest)).await,
@@ -73,7 +77,7 @@ impl Admin {
             Resource::Session if *method == Method::DELETE => sessions::end_session(self, rest).await,
             Resource::Session => ok_response(&history::session_history(self, rest).await),
             Resource::Traffic => ok_response(&traffic::traffic_json(self).await),
-            Resource::Events => events::stream_events(&self.events, &self.listener_permits, &request.headers),
+            Resource::Events => events::stream_events(self, &request.headers),
             Resource::Forget => forget::forget(self, request.body).await,
             Resource::Backups | Resource::Backup => backup::handle(self, method, rest, query).await,
             Resource::BackupRole => backup::handle_role(self, method).await,

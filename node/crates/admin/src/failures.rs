@@ -1,15 +1,16 @@
 //! `GET /v1/failures`: the failed requests in all nodes' histories, with their servers' stderr.
 
 use super::node_queries::{FindFailures, FindStderr};
-use super::query::QueryError;
+use super::query::{QueryError, parse_limit};
+use super::selection::{ReplicaNames, Selection};
 use super::stderr::plain_text;
-use super::{Admin, callers, users};
+use super::{Admin, callers};
 use crate::timers::{MEMBER_FAILURE_GAP_MS, STDERR_SLACK_MS};
 use proto::id::{Principal, RouteId};
 use proto::wire::StderrLine;
-use ringway_admin_api::{FailedRequest, FailureList};
-use ringway_gateway::cluster_queries::PAGE_LEN_MAX;
+use ringway_admin_api::{FailedRequest, FailureList, Filter};
 use ringway_gateway::failures::FailureReason;
+use ringway_log::LoggedFailure;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::cmp::Reverse;
@@ -21,9 +22,9 @@ const STDERR_LINES_MAX: usize = 15;
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct FailureFilter {
-    callers: Option<Vec<Principal>>,
-    route: Option<String>,
+pub(super) struct FailureSearch {
+    #[serde(flatten)]
+    selection: Selection,
     limit: usize,
 }
 
@@ -35,64 +36,51 @@ pub(super) struct StderrSearch {
     period_ms: RangeInclusive<u64>,
 }
 
-impl FailureFilter {
+impl FailureSearch {
     /// Searches this node's history, newest first.
-    pub(super) fn find(&self) -> Vec<FailedRequest> {
+    pub(super) fn find(&self, admin: &Admin) -> Vec<FailedRequest> {
+        let replicas = ReplicaNames::new(admin);
         let lines = ringway_log::failure_history().into_iter();
-        let lines = lines.filter(|(caller, _)| {
-            self.callers.as_ref().is_none_or(|wanted| caller.is_some_and(|it| wanted.contains(&it)))
+        let lines = lines.filter(|(logged, _)| self.selection.matches_caller(logged.kind.caller));
+        let failures = lines.filter_map(|(LoggedFailure { kind, peer, repeats }, line)| {
+            let mut failure =
+                FailedRequest { at: line.at_ms, repeats, ..serde_json::from_str(&line.json).ok()? };
+            let replica = kind.route.zip(kind.upstream);
+            failure.attribution.caller = kind.caller.map(|caller| caller.to_string());
+            failure.attribution.replica =
+                replica.and_then(|(route, name)| replicas.name(RouteId::from_path(&route), &name, peer));
+            Some(failure)
         });
-        let failures = lines.filter_map(|(caller, line)| {
-            Some(FailedRequest {
-                at: line.at_ms,
-                caller: caller.map(|it| it.to_string()),
-                ..serde_json::from_str(&line.json).ok()?
-            })
-        });
-        let has_route = |failure: &FailedRequest, wanted: &String| {
-            failure
-                .route
-                .iter()
-                .chain(&failure.via)
-                .any(|route| route.trim_matches('/') == wanted.trim().trim_matches('/'))
-        };
         failures
-            .filter(|failure| self.route.as_ref().is_none_or(|wanted| has_route(failure, wanted)))
+            .filter(|failure| self.selection.matches(&failure.attribution, failure.method.as_deref()))
             .take(self.limit)
             .collect()
     }
 }
 
-/// Takes `caller=NAME&route=PATH&limit=`.
+/// Takes a [`Filter`] and `limit`.
 pub(super) async fn list_failures(admin: &Admin, query: &str) -> Result<Value, QueryError> {
-    let (mut filter, mut limit) = (FailureFilter::default(), LIMIT_DEFAULT);
+    let (mut filter, mut limit) = (Filter::default(), LIMIT_DEFAULT);
     for (key, value) in form_urlencoded::parse(query.as_bytes()) {
-        match &*key {
-            "caller" => {
-                filter.callers = Some(users::candidates(admin, value.trim()).await.into_iter().collect())
-            }
-            "route" => filter.route = Some(value.into_owned()),
-            "limit" => {
-                limit = value
-                    .parse()
-                    .ok()
-                    .filter(|limit| (1..=PAGE_LEN_MAX).contains(limit))
-                    .ok_or(QueryError::InvalidLimit)?
-            }
-            _ => {
-                return Err(QueryError::UnknownKey {
-                    key: key.into_owned(),
-                    known: "caller, route and limit",
-                });
-            }
+        if key == "limit" {
+            limit = parse_limit(&value)?;
+        } else if !filter.set(&key, &value) {
+            let known = "caller, route, tool, replica and limit";
+            return Err(QueryError::UnknownKey { key: key.into_owned(), known });
         }
     }
-    filter.limit = 2 * (limit + 1); // a merged route's failure has two lines
+    let selection = Selection::resolve(admin, &filter).await;
+    // A merged route's failure has two lines.
+    let search = FailureSearch { selection: selection.clone(), limit: 2 * (limit + 1) };
 
-    let (answers, unreachable) = admin.ask_all(FindFailures(filter)).await.into_parts();
+    let (answers, unreachable) = admin.ask_all(FindFailures(search)).await.into_parts();
     let mut failures = Vec::new();
     for (node, found) in answers {
-        failures.extend(found.into_iter().map(|failure| FailedRequest { node: node.to_string(), ..failure }));
+        // A node of 0.8.0 selects neither by tool nor by replica.
+        let selected = found
+            .into_iter()
+            .filter(|failure| selection.matches(&failure.attribution, failure.method.as_deref()));
+        failures.extend(selected.map(|failure| FailedRequest { node: node.to_string(), ..failure }));
     }
     let mut failures = without_echoes(failures);
     let more = failures.len() > limit;
@@ -111,16 +99,14 @@ pub(super) async fn list_failures(admin: &Admin, query: &str) -> Result<Value, Q
 /// Drops a merged route's line if a member has one about the same call, with the more exact reason. Sorts newest first.
 fn without_echoes(all: Vec<FailedRequest>) -> Vec<FailedRequest> {
     let (mut of_members, mut others): (Vec<_>, Vec<_>) =
-        all.into_iter().partition(|failure| failure.via.is_some());
+        all.into_iter().partition(|failure| failure.attribution.via.is_some());
     for member in &mut of_members {
         let is_echo = |other: &FailedRequest| {
-            (&other.route, &other.caller, &other.method) == (&member.via, &member.caller, &member.method)
+            let (outer, inner) = (&other.attribution, &member.attribution);
+            let [outer_tool, inner_tool] = [outer, inner].map(|it| it.tool.as_deref().unwrap_or_default());
+            (&outer.route, &outer.caller, &other.method) == (&inner.via, &inner.caller, &member.method)
                 && other.at.abs_diff(member.at) <= MEMBER_FAILURE_GAP_MS
-                && other
-                    .tool
-                    .as_deref()
-                    .unwrap_or_default()
-                    .ends_with(member.tool.as_deref().unwrap_or_default())
+                && outer_tool.ends_with(inner_tool)
                 && reason_of(other)
                     .zip(reason_of(member))
                     .is_some_and(|(own, cause)| own.may_result_from(cause))
@@ -128,7 +114,9 @@ fn without_echoes(all: Vec<FailedRequest>) -> Vec<FailedRequest> {
         let echoes = others.iter().enumerate().filter(|(_, other)| is_echo(other));
         if let Some((index, _)) = echoes.min_by_key(|(_, other)| other.at.abs_diff(member.at)) {
             let echo = others.remove(index);
-            (member.tool, member.session) = (echo.tool, echo.session); // as the user knows them
+            // As the user knows them.
+            member.attribution.tool = echo.attribution.tool;
+            member.session = echo.session;
         }
     }
     others.extend(of_members);
@@ -147,12 +135,13 @@ pub(super) async fn add_stderr(admin: &Admin, failures: &mut [FailedRequest]) {
         reason_of(failure).filter(|reason| reason.blame().concerns_server())?;
         let route = admin
             .backends
-            .route(RouteId::from_path(failure.route.as_deref()?))
+            .route(RouteId::from_path(failure.attribution.route.as_deref()?))
             .filter(|route| route.command().is_some())?;
         let has_own_server = route.auth.is_some() && !route.has_shared_state();
+        let caller = failure.attribution.caller.as_deref().and_then(callers::parse_hash);
         Some(StderrSearch {
             route: route.id,
-            caller: failure.caller.as_deref().and_then(callers::parse_hash).filter(|_| has_own_server),
+            caller: if has_own_server { caller } else { None },
             period_ms: failure.at.saturating_sub(failure.ms)..=failure.at,
         })
     };
@@ -212,23 +201,19 @@ impl StderrSearch {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringway_admin_api::Attribution;
 
     fn failure(at: u64, route: &str, tool: &str, reason: &str) -> FailedRequest {
         let via = (route != "/all").then(|| "/all".to_owned());
-        FailedRequest {
-            at,
-            route: Some(route.into()),
-            via,
-            tool: Some(tool.into()),
-            reason: reason.into(),
-            ..FailedRequest::default()
-        }
+        let attribution =
+            Attribution { route: Some(route.into()), via, tool: Some(tool.into()), ..Attribution::default() };
+        FailedRequest { at, attribution, reason: reason.into(), ..FailedRequest::default() }
     }
 
     #[test]
     fn merged_call_is_listed_once_with_its_members_reason() {
-        let of_another_caller =
-            FailedRequest { caller: Some("ann".into()), ..failure(1, "/all", "t_x", "tool_error") };
+        let mut of_another_caller = failure(1, "/all", "t_x", "tool_error");
+        of_another_caller.attribution.caller = Some("ann".into());
         let timed_out = [failure(9, "/all", "t_y", "call_timeout"), failure(8, "/t", "y", "unanswered")];
         let mut all = vec![
             of_another_caller.clone(),

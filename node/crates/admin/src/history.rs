@@ -2,19 +2,35 @@
 
 use super::Admin;
 use super::lookup::{self, LookupQuery};
+use super::state::names;
 use proto::id::{NodeName, Nonce};
 use proto::wire::HistoryLine;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 pub(super) async fn session_history(admin: &Admin, text: &str) -> Value {
-    let mut found = lookup::look_up(admin, &LookupQuery::Session(text.to_owned())).await;
-    let (lines, unreachable) = match Nonce::from_session_id(text) {
+    let text = names::decode(text);
+    let mut found = lookup::look_up(admin, &LookupQuery::Session(text.clone())).await;
+    let (lines, unreachable) = match Nonce::from_session_id(lookup::find_id(&text)) {
         Some(nonce) => admin.queries.query_history(nonce).await,
         None => Default::default(),
     };
-    found["events"] = lines.iter().map(|(node, line)| history_event_json(node, line)).collect();
+    let mut events = Vec::from_iter(lines.iter().map(|(node, line)| history_event_json(node, line)));
+    events.extend(takeover_event(admin, &found));
+    events.sort_by_key(|event| event["at"].as_u64());
+    found["events"] = events.into();
     found["unreachable"] = unreachable.iter().map(|name| Value::from(name.as_str())).collect();
     found
+}
+
+/// Returns the takeover that has brought a session to its owner. The log has one line for all sessions of a takeover.
+fn takeover_event(admin: &Admin, found: &Value) -> Option<Value> {
+    let from = found["taken_over_from"].as_str()?;
+    let mut events = admin.events.since(0).into_iter().rev();
+    let event =
+        events.find(|it| it.kind == "takeover" && found["owner"] == *it.node && it.fields["from"] == from)?;
+    Some(
+        json!({ "at": event.at_ms, "node": event.node, "level": "info", "msg": "took the session over", "from": from }),
+    )
 }
 
 /// Converts a node's log line to the format of cluster events.
@@ -31,7 +47,6 @@ fn history_event_json(node: &NodeName, HistoryLine { at_ms, json }: &HistoryLine
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn converts_log_line_to_event() {

@@ -5,7 +5,9 @@
 
 mod accounts;
 mod backup;
+mod blocks;
 mod callers;
+mod calls;
 pub mod config_drift;
 mod dispatch;
 mod drain;
@@ -25,6 +27,7 @@ mod query;
 mod respond;
 pub mod retired;
 mod routes;
+mod selection;
 mod servers;
 mod service;
 pub mod sessions;
@@ -49,12 +52,13 @@ use ringway_cluster::queries::Nodes;
 use ringway_cluster::{Cluster, Links};
 use ringway_config::HiddenResources;
 use ringway_gateway::backends::Backends;
+use ringway_gateway::callers::blocks::Blocks;
 use ringway_gateway::callers::directory::CallerDirectory;
 use ringway_gateway::cluster_queries::ClusterQueries;
 use ringway_gateway::events::Events;
 use ringway_gateway::failures::Failures;
-use ringway_gateway::front::Front;
 use ringway_gateway::front::drain_signal::DrainSignal;
+use ringway_gateway::front::{Front, PlainClients};
 use ringway_gateway::sessions::Sessions;
 use ringway_gateway::web::Web;
 use ringway_host::Host;
@@ -78,6 +82,7 @@ pub struct Admin {
     pub states: Arc<States>,
     pub accounts: Arc<Accounts>,
     pub callers: Arc<CallerDirectory>,
+    pub blocks: Arc<Blocks>,
     pub nodes: Nodes,
     pub offsite: Option<Arc<Offsite>>,
     pub links: Links,
@@ -88,6 +93,8 @@ pub struct Admin {
     pub commands: Arc<CommandCheck>,
     pub restart: Arc<RestartCheck>,
     pub probes: StatusProbes,
+    /// Set if the client port has TLS, and still serves clients without it.
+    pub plain_clients: Option<Arc<PlainClients>>,
     /// Knows where callers' homes are.
     pub places: HiddenResources,
     pub list_cache: Arc<ListCache>,

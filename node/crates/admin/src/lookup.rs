@@ -3,9 +3,10 @@
 
 mod web;
 
-use super::Admin;
 use super::query::{QueryError, parameter};
-use proto::id::{NodeName, NodeRef, Nonce, OpenError, SessionId, short_id};
+use super::selection::ReplicaNames;
+use super::{Admin, callers};
+use proto::id::{NodeName, NodeRef, Nonce, OpenError, Principal, SessionId, short_id};
 use proto::protocol::{FORWARDS_MAX, OnLoss};
 use proto::wire::ExplainSession;
 use proto::wire::{
@@ -40,18 +41,19 @@ pub fn lookup_query(query: &str) -> Result<LookupQuery, QueryError> {
 
 pub(super) async fn look_up(admin: &Admin, lookup_query: &LookupQuery) -> Value {
     let (LookupQuery::Key(text) | LookupQuery::Session(text)) = lookup_query;
-    if Nonce::from_session_id(text).is_none()
+    let id_text = find_id(text);
+    if Nonce::from_session_id(id_text).is_none()
         && let Some(found) = web::look_up(admin, text).await
     {
         return found;
     }
     match lookup_query {
-        LookupQuery::Key(key) => match resolve_id(admin, key).await {
-            Ok(id) => by_session(admin, key, &id).await,
+        LookupQuery::Key(key) => match resolve_id(admin, id_text).await {
+            Ok(id) => by_session(admin, id_text, &id).await,
             Err(why) => look_up_affinity_key(admin, key, &why),
         },
-        LookupQuery::Session(text) => match resolve_id(admin, text).await {
-            Ok(id) => by_session(admin, text, &id).await,
+        LookupQuery::Session(text) => match resolve_id(admin, id_text).await {
+            Ok(id) => by_session(admin, id_text, &id).await,
             Err(why) => json!({
                 "key": text, "kind": "session", "valid": false, "home": null, "successors": [], "owner": null, "epoch": null,
                 "route": null, "state": "unknown", "position": null,
@@ -59,6 +61,12 @@ pub(super) async fn look_up(admin: &Admin, lookup_query: &LookupQuery) -> Value 
             }),
         },
     }
+}
+
+/// Returns the session id in a pasted text, which may have quotes or the header's name. Otherwise returns the whole text.
+pub(super) fn find_id(text: &str) -> &str {
+    let mut words = text.split(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '.' | '-' | '_'));
+    words.find(|word| Nonce::from_session_id(word).is_some()).map_or(text, |id| id.trim_end_matches('.'))
 }
 
 /// Unseals a session id, or resolves one that was shortened for the session list.
@@ -111,17 +119,22 @@ impl fmt::Display for ResolveError {
 fn look_up_affinity_key(admin: &Admin, key: &str, why_no_session: &ResolveError) -> Value {
     let position = Position::for_key(key.as_bytes());
     let successors = successor_names(admin, position);
-    let owner = successors.first().cloned();
-    let mut why = match &owner {
-        Some(owner) => format!("The ring gives this key to {owner}; it moves when the ring changes."),
+    let home = successors.first();
+    let has_keys = admin.backends.served_routes().configured().iter().any(|route| route.key.is_some());
+    let owner = if has_keys { home } else { None };
+    let mut why = match home {
+        _ if !has_keys => "No route has affinity keys, so no node owns this one.".to_owned(),
+        Some(home) => format!(
+            "No use of this key is known. The ring would give it to {home}; it moves when the ring changes."
+        ),
         None => "No node is active, so the ring is empty.".to_owned(),
     };
     if Nonce::from_session_id(key).is_some() {
         why = format!("This looks like a session id, but was looked up as a key. {why_no_session} {why}");
     }
     json!({
-        "key": key, "kind": "key", "valid": true, "home": owner, "successors": successors, "owner": owner,
-        "epoch": null, "state": if owner.is_some() { "live" } else { "unknown" },
+        "key": key, "kind": "key", "valid": true, "home": home, "successors": successors, "owner": owner,
+        "epoch": null, "state": "unknown",
         "position": position.fraction(), "why": why,
     })
 }
@@ -130,21 +143,33 @@ pub(super) async fn by_session(admin: &Admin, text: &str, id: &SessionId) -> Val
     let found = query_status(admin, id).await;
     let route = admin.backends.route_path(id.birth.route);
     let ownership = ownership_text(admin, id, &found);
-    let SessionStatus { state, owner, epoch, explanation, .. } = found;
+    let SessionStatus { state, owner, epoch, explanation, origin } = found;
+    let heir = if origin == Some(SessionOrigin::Inherited) { owner } else { None };
+    let taken_over_from = heir.map(|heir| admin.cluster.name_of(previous_owner(admin, id, heir)));
     let route_note = if route.is_none() { ", and this node does not have its route" } else { "" };
+    let replica = find_replica(admin, owner, id.nonce).await;
+    let replica_note = replica.as_ref().map(|name| format!(" Its replica is {name}.")).unwrap_or_default();
+    let caller = (id.birth.principal != Principal::ANYONE).then(|| id.birth.principal.to_string());
     let position = Position::for_session(id.nonce);
     let mut found = json!({
         "key": text, "kind": "session", "valid": true, "home": admin.cluster.name_of(id.birth.opener),
         "successors": successor_names(admin, position), "position": position.fraction(),
         "owner": owner.map(|owner| admin.cluster.name_of(owner)), "epoch": epoch, "route": route, "state": state,
-        "why": format!("{ownership}; {explanation}{route_note}."),
+        "caller": caller, "replica": replica, "taken_over_from": taken_over_from,
+        "why": format!("{ownership}; {explanation}{route_note}.{replica_note}"),
     });
+    callers::add_names_to(admin, std::slice::from_mut(&mut found)).await;
 
     let merged = admin.backends.route(id.birth.route).filter(|route| route.is_merged());
     if let Some((merged, owner)) = merged.zip(owner) {
         found["members"] = member_sessions_json(admin, &merged, id.nonce, owner).await;
     }
     found
+}
+
+async fn find_replica(admin: &Admin, owner: Option<NodeRef>, nonce: Nonce) -> Option<String> {
+    let report = admin.queries.session_at(owner?, nonce).await?;
+    ReplicaNames::new(admin).of_session(owner?, &report)
 }
 
 /// Describes the member sessions of a merged session, from its owner's record. Null if that is unavailable.
@@ -162,18 +187,18 @@ async fn member_sessions_json(admin: &Admin, merged: &Route, nonce: Nonce, owner
     for member in &merged.members {
         let session = sessions.iter().find(|session| session.route == member.route);
         let sealed = session.and_then(|session| session.id.as_deref());
-        let (state, owner) = match sealed.map(|sealed| admin.cluster.seal_keys().open(sealed)) {
+        let (state, owner, replica) = match sealed.map(|sealed| admin.cluster.seal_keys().open(sealed)) {
             Some(Ok(id)) => {
                 let status = query_status(admin, &id).await;
-                (status.state, status.owner)
+                (status.state, status.owner, find_replica(admin, status.owner, id.nonce).await)
             }
-            Some(Err(_)) => ("unknown", None),
-            None if session.is_some() => ("sessionless", None),
-            None => ("unopened", None),
+            Some(Err(_)) => ("unknown", None, None),
+            None if session.is_some() => ("sessionless", None, None),
+            None => ("unopened", None, None),
         };
         rows.push(json!({
             "route": member.route, "prefix": member.prefix, "id": sealed.map(short_id), "state": state,
-            "owner": owner.map(|owner| admin.cluster.name_of(owner)),
+            "owner": owner.map(|owner| admin.cluster.name_of(owner)), "replica": replica,
             "protocol": session.map(|session| &session.revision),
         }));
     }
@@ -182,19 +207,16 @@ async fn member_sessions_json(admin: &Admin, merged: &Route, nonce: Nonce, owner
 
 /// Explains how the session reached its owner, and by which rule.
 fn ownership_text(admin: &Admin, id: &SessionId, found: &SessionStatus) -> String {
-    let owners = admin.cluster.topology().succession.owners(id.birth.opener, Position::for_session(id.nonce));
     let opener = id.birth.opener;
     let opener_name = display_name(admin, opener);
     let Some(owner) = found.owner else { return format!("It was opened on {opener_name}") };
     if owner == opener {
         return format!(
-            "It lives on {opener_name}, where it was opened: a session stays while its home lives"
+            "Its owner is {opener_name}, where it was opened: a session stays while its home lives"
         );
     }
 
-    // The previous owner according to the verdicts. A leaving node hands its sessions over before its verdict.
-    let previous = owners.iter().position(|node| *node == owner).and_then(|index| index.checked_sub(1));
-    let previous = previous.map_or_else(|| owners.last().copied().unwrap_or(opener), |index| owners[index]);
+    let previous = previous_owner(admin, id, owner);
     let previous =
         if previous == opener { admin.cluster.name_of(opener) } else { display_name(admin, previous) };
     let owner = display_name(admin, owner);
@@ -213,6 +235,13 @@ fn ownership_text(admin: &Admin, id: &SessionId, found: &SessionStatus) -> Strin
             )
         }
     }
+}
+
+/// Returns the owner before `owner`, according to the verdicts. A leaving node hands its sessions over before its verdict.
+fn previous_owner(admin: &Admin, id: &SessionId, owner: NodeRef) -> NodeRef {
+    let owners = admin.cluster.topology().succession.owners(id.birth.opener, Position::for_session(id.nonce));
+    let previous = owners.iter().position(|node| *node == owner).and_then(|index| index.checked_sub(1));
+    previous.map_or_else(|| owners.last().copied().unwrap_or(id.birth.opener), |index| owners[index])
 }
 
 /// Returns a node's name, marked if a later incarnation has replaced this one.
@@ -249,8 +278,9 @@ impl SessionStatus {
     fn from_report(by: SessionOwner, explained: SessionExplained, id: &SessionId, admin: &Admin) -> Self {
         let SessionExplained { state, origin } = explained;
         match state {
+            // A takeover restarts the idle time, so the session need not have been used lately.
             SessionState::Live { epoch } => {
-                Self { origin, ..Self::owned_by(by.node, epoch, "live", "it is being used") }
+                Self { origin, ..Self::owned_by(by.node, epoch, "live", "it is open") }
             }
             SessionState::Idle { epoch, .. } => {
                 Self { origin, ..Self::owned_by(by.node, epoch, "idle", "nobody has used it for a while") }
@@ -340,6 +370,17 @@ fn successor_names(admin: &Admin, position: Position) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn id_is_found_in_pasted_text() {
+        let id = "rw1.FYvJskRjQiBelHodg9-_x";
+        for pasted in
+            ["ID", "\"ID\",", "mcp-session-id: ID\r", "\u{201c}ID\u{201d}", "?sessionId=ID&a=b", "see ID."]
+        {
+            assert_eq!(find_id(&pasted.replace("ID", id)), id, "{pasted}");
+        }
+        assert_eq!(find_id("job 1"), "job 1");
+    }
 
     #[test]
     fn query_needs_either_session_or_key() {

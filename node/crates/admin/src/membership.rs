@@ -3,6 +3,7 @@
 use super::query::has_flag;
 use super::{Admin, zones};
 use crate::config_drift::Comparison;
+use proto::id::NodeName;
 use proto::protocol::POINTS_PER_NODE;
 use proto::wire::{NodeInfo, Phase, WIRE_VERSION};
 use ringway_admin_api::{Difference, ListedNode, NodeList, Seed};
@@ -44,6 +45,7 @@ pub(super) fn node_list(admin: &Admin) -> NodeList {
             listen: info.listen.to_string(),
             peer: info.peer.to_string(),
             admin: info.admin.to_string(),
+            dashboard: dashboard_url(info),
             sessions: session_count(cluster, &topology, index),
             version: info.version.clone(),
             wire: WIRE_VERSION,
@@ -66,6 +68,21 @@ pub(super) fn node_list(admin: &Admin) -> NodeList {
             !is_parked(info) && !is_silent(info)
         }),
     }
+}
+
+/// Returns the nodes that have drained or died, and may return with their disks.
+pub(super) fn stopped_nodes(admin: &Admin) -> Vec<NodeName> {
+    let topology = admin.cluster.topology();
+    let may_return =
+        |info: &&NodeInfo| info.phase == Phase::Dead && !admin.cluster.forgotten().contains(info.node.tag);
+    topology.view.nodes().iter().filter(may_return).map(|info| info.name.clone()).collect()
+}
+
+fn dashboard_url(&NodeInfo { mut admin, peer, .. }: &NodeInfo) -> Option<String> {
+    if admin.ip().is_unspecified() {
+        admin.set_ip(peer.ip());
+    }
+    (!admin.ip().is_loopback() || peer.ip().is_loopback()).then(|| format!("http://{admin}/"))
 }
 
 fn differences(comparison: &Comparison) -> Vec<Difference> {

@@ -1,7 +1,11 @@
 //! What one node's admin endpoint asks all nodes.
 
-use super::failures::{FailureFilter, StderrSearch};
+pub use super::calls::{CountCalls, FindCalls};
+pub use super::events::ListEvents;
+use super::failures::{FailureSearch, StderrSearch};
+pub use super::status::Echo;
 use super::status::NodeStatus;
+pub use super::upstreams::ProbeReplicas;
 use super::{Admin, status, users};
 use proto::id::{Principal, RouteId};
 use proto::wire::RouteCalls;
@@ -18,6 +22,11 @@ impl Admin {
         services.add::<GetStatus>(self);
         services.add::<FindFailures>(self);
         services.add::<FindStderr>(self);
+        services.add::<FindCalls>(self);
+        services.add::<CountCalls>(self);
+        services.add::<ProbeReplicas>(self);
+        services.add::<ListEvents>(self);
+        services.add::<Echo>(self);
         services.add::<GetCallsByMinute>(self);
         services.add::<FindCallersNamed>(self);
         services.add::<GetBelongings>(self);
@@ -49,7 +58,7 @@ impl Responder<GetStatus> for Admin {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-pub struct FindFailures(pub(super) FailureFilter);
+pub struct FindFailures(pub(super) FailureSearch);
 
 impl Query for FindFailures {
     type Answer = Vec<FailedRequest>;
@@ -57,8 +66,8 @@ impl Query for FindFailures {
 }
 
 impl Responder<FindFailures> for Admin {
-    async fn respond(&self, FindFailures(filter): FindFailures) -> Option<Vec<FailedRequest>> {
-        Some(filter.find())
+    async fn respond(&self, FindFailures(search): FindFailures) -> Option<Vec<FailedRequest>> {
+        Some(search.find(self))
     }
 }
 

@@ -18,6 +18,11 @@ pub enum QueryError {
     UnknownKey { key: String, known: &'static str },
 }
 
+/// Parses the value of `limit`.
+pub(super) fn parse_limit(text: &str) -> Result<usize, QueryError> {
+    text.parse().ok().filter(|limit| (1..=PAGE_LEN_MAX).contains(limit)).ok_or(QueryError::InvalidLimit)
+}
+
 pub(super) fn parameter(query: &str, name: &str) -> Option<String> {
     form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
 }

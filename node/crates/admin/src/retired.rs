@@ -85,13 +85,14 @@ pub(super) async fn retire(admin: &Admin, body: IncomingBody) -> Response {
     ok_response(&answer)
 }
 
-/// Announces a retirement ahead of its deadline. A node without the retirement would send a user who has to leave back.
+/// Announces a retirement, and waits until the nodes have it. Only then follows its deadline, because a node without the
+/// retirement would send a user who has to leave back.
 async fn announce(admin: &Admin, entry: RetiredUpstream) -> Result<(), TooManyRetired> {
     if admin.retired.retire(RetiredUpstream { deadline_ms: None, ..entry.clone() })? {
         admin.events.emit(Event::UpstreamRetired { upstream: entry.url.to_string(), address: entry.address });
     }
+    let _ = timeout(RETIREMENT_SPREAD_MAX, wait_until_retired(admin, &entry)).await;
     if entry.deadline_ms.is_some() {
-        let _ = timeout(RETIREMENT_SPREAD_MAX, wait_until_retired(admin, &entry)).await;
         admin.retired.retire(entry)?;
     }
     Ok(())

@@ -12,6 +12,10 @@ pub(super) enum Resource {
     Readyz,
     Status,
     Failures,
+    Calls,
+    Blocks,
+    /// The block of one user; the name follows the path.
+    Block,
     Accounts,
     Users,
     /// One user; the name follows the path.
@@ -49,7 +53,7 @@ pub(super) enum Resource {
 }
 
 /// Each resource with its path or path prefix, and its methods.
-static RESOURCES: [(Resource, &str, &[Method]); 29] = [
+static RESOURCES: [(Resource, &str, &[Method]); 32] = [
     (Resource::Livez, "/livez", &[Method::GET]),
     (Resource::Readyz, "/readyz", &[Method::GET]),
     (Resource::Members, "/v1/members", &[Method::GET]),
@@ -75,6 +79,9 @@ static RESOURCES: [(Resource, &str, &[Method]); 29] = [
     (Resource::StateMove, "/v1/state-move", &[Method::GET, Method::POST]),
     (Resource::Status, "/v1/status", &[Method::GET]),
     (Resource::Failures, "/v1/failures", &[Method::GET]),
+    (Resource::Calls, "/v1/calls", &[Method::GET]),
+    (Resource::Blocks, "/v1/blocks", &[Method::GET]),
+    (Resource::Block, "/v1/blocks/", &[Method::PUT, Method::DELETE]),
     (Resource::Accounts, "/v1/accounts", &[Method::GET, Method::DELETE]),
     (Resource::Users, "/v1/users", &[Method::GET]),
     (Resource::User, "/v1/users/", &[Method::GET, Method::DELETE]),

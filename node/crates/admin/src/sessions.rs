@@ -1,14 +1,16 @@
 //! `GET /v1/sessions` lists sessions, `DELETE /v1/sessions/ID` ends one.
 
 use super::Admin;
-use super::query::QueryError;
+use super::query::{QueryError, parse_limit};
 use super::respond::{error_response, ok_response};
+use super::selection::{ReplicaNames, Selection};
+use super::state::names;
 use super::{callers, lookup};
 use data_encoding::BASE64URL_NOPAD;
 use hyper::StatusCode;
-use proto::id::{NodeRef, Nonce, Principal, short_id};
+use proto::id::{NodeName, NodeRef, Nonce, Principal, short_id};
 use proto::wire::{EndOutcome, Phase, SessionReport};
-use ringway_admin_api::{SavedState, Session};
+use ringway_admin_api::{Attribution, Filter, SavedState, Session};
 use ringway_cluster::seconds_since_epoch;
 use ringway_decisions::ring::Position;
 use ringway_gateway::cluster_queries::groups::{SessionGroup, group_sessions};
@@ -16,6 +18,7 @@ use ringway_gateway::cluster_queries::{PAGE_LEN_MAX, SessionPage};
 use ringway_http::response::Response;
 use ringway_state::{SHARED_CALLER, caller_state_id};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 const LIMIT_DEFAULT: usize = 100;
 /// Only a merged session names its members, so grouping has to fetch all sessions: at this limit, about 1 MB.
@@ -31,17 +34,19 @@ pub struct ListQuery {
     full: bool,
     /// Whether members follow their merged session, without counting towards `limit`.
     grouped: bool,
+    filter: Filter,
 }
 
-/// Parses `scope=node|cluster&limit=&after=&full=1&group=1`.
+/// Parses `scope=cluster|node&limit=&after=&full=1&group=1`, and a [`Filter`] without a tool.
 pub fn list_query(query: &str) -> Result<ListQuery, QueryError> {
     let invalid = |key, expected| QueryError::InvalidValue { key, expected };
     let mut list_query = ListQuery {
-        cluster_wide: false,
+        cluster_wide: true,
         limit: LIMIT_DEFAULT,
         from: Some(Nonce([0; 12])),
         full: false,
         grouped: false,
+        filter: Filter::default(),
     };
 
     for (key, value) in form_urlencoded::parse(query.as_bytes()) {
@@ -49,10 +54,7 @@ pub fn list_query(query: &str) -> Result<ListQuery, QueryError> {
             ("scope", "node") => list_query.cluster_wide = false,
             ("scope", "cluster") => list_query.cluster_wide = true,
             ("scope", _) => return Err(invalid("scope", "node or cluster")),
-            ("limit", limit) => match limit.parse() {
-                Ok(limit) if (1..=PAGE_LEN_MAX).contains(&limit) => list_query.limit = limit,
-                Ok(_) | Err(_) => return Err(QueryError::InvalidLimit),
-            },
+            ("limit", limit) => list_query.limit = parse_limit(limit)?,
             ("after", "") => {}
             ("after", after) => {
                 let bytes = BASE64URL_NOPAD.decode(after.as_bytes()).ok();
@@ -63,8 +65,9 @@ pub fn list_query(query: &str) -> Result<ListQuery, QueryError> {
             ("full", _) => return Err(invalid("full", "0 or 1")),
             ("group", group @ ("0" | "1")) => list_query.grouped = group == "1",
             ("group", _) => return Err(invalid("group", "0 or 1")),
+            (key, value) if key != "tool" && list_query.filter.set(key, value) => {}
             _ => {
-                let known = "scope, limit, after, full and group";
+                let known = "caller, route, replica, scope, limit, after, full and group";
                 return Err(QueryError::UnknownKey { key: key.into_owned(), known });
             }
         }
@@ -76,34 +79,67 @@ pub(super) async fn list_sessions(admin: &Admin, list_query: &ListQuery) -> Valu
     let Some(from) = list_query.from else {
         return json!({ "sessions": [], "next": null, "unreachable": [] });
     };
-    let ListQuery { cluster_wide, limit, full, grouped, .. } = *list_query;
-    let (first, count) =
-        if grouped && groups_across_pages(admin) { (Nonce([0; 12]), usize::MAX) } else { (from, limit) };
-    let SessionPage { sessions, more, unreachable } = if cluster_wide {
-        admin.queries.query_sessions(first, count).await
-    } else {
-        admin.queries.own_sessions(first, count)
-    };
-
-    let last_fetched = sessions.last().map(|(_, session)| session.nonce);
-    let mut groups = if grouped {
-        group_sessions(sessions)
-    } else {
-        sessions.into_iter().map(|head| SessionGroup { head, members: Vec::new() }).collect()
-    };
-    groups.retain(|group| group.head.1.nonce >= from);
-
-    let next = if groups.len() > limit {
-        Some(groups[limit - 1].head.1.nonce)
-    } else {
-        last_fetched.filter(|_| more)
-    };
-
-    let rows = groups.iter().take(limit).flat_map(|group| group_rows(admin, group, full));
-    let mut rows = rows.map(|row| json!(row)).collect();
+    let Page { groups, next, unreachable } = collect_page(admin, list_query, from).await;
+    let mut rows = groups.into_iter().flatten().map(|row| json!(row)).collect();
     callers::add_names(admin, &mut rows).await;
     let next = next.map(|nonce| BASE64URL_NOPAD.encode(&nonce.0));
     json!({ "sessions": rows, "next": next, "unreachable": unreachable })
+}
+
+#[derive(Default)]
+struct Page {
+    /// The rows of each listed session: its own, and those of its members.
+    groups: Vec<Vec<Session>>,
+    /// The nonce after which the next page begins.
+    next: Option<Nonce>,
+    unreachable: BTreeSet<NodeName>,
+}
+
+/// Fetches sessions until enough of them pass the filter.
+async fn collect_page(admin: &Admin, list_query: &ListQuery, from: Nonce) -> Page {
+    let ListQuery { cluster_wide, limit, full, grouped, ref filter, .. } = *list_query;
+    let selection = Selection::resolve(admin, filter).await;
+    let replicas = ReplicaNames::new(admin);
+    let batch_len = if *filter == Filter::default() { limit } else { PAGE_LEN_MAX };
+    let (mut first, count) =
+        if grouped && groups_across_pages(admin) { (Nonce([0; 12]), usize::MAX) } else { (from, batch_len) };
+
+    let mut page = Page::default();
+    loop {
+        let SessionPage { sessions, more, unreachable } = if cluster_wide {
+            admin.queries.query_sessions(first, count).await
+        } else {
+            admin.queries.own_sessions(first, count)
+        };
+        page.unreachable.extend(unreachable);
+        let last_fetched = sessions.last().map(|(_, session)| session.nonce);
+        let groups = if grouped {
+            group_sessions(sessions)
+        } else {
+            sessions.into_iter().map(|head| SessionGroup { head, members: Vec::new() }).collect()
+        };
+
+        // The removal of its secret ends a session for its client at once, and for its owner only when it expires.
+        let is_listed =
+            |head: &SessionReport| head.nonce >= from && admin.cluster.seal_keys().may_open(&head.birth);
+        for group in groups.iter().filter(|group| is_listed(&group.head.1)) {
+            let rows = group_rows(admin, &replicas, group, full);
+            if !rows.iter().any(|row| selection.matches(&row.attribution, None)) {
+                continue;
+            }
+            if page.groups.len() == limit {
+                return page;
+            }
+            page.groups.push(rows);
+            page.next = Some(group.head.1.nonce);
+        }
+
+        page.next = if more { last_fetched } else { None };
+        match page.next.and_then(Nonce::next) {
+            Some(next) if page.groups.len() < limit => first = next,
+            Some(_) | None => return page,
+        }
+    }
 }
 
 /// Returns whether there may be merged sessions, and few enough sessions to fetch all of them for each page.
@@ -114,18 +150,23 @@ fn groups_across_pages(admin: &Admin) -> bool {
     sessions <= GROUPED_SESSIONS_MAX && admin.backends.served_routes().iter().any(|route| route.is_merged())
 }
 
-fn group_rows(admin: &Admin, group: &SessionGroup, full: bool) -> Vec<Session> {
-    let mut rows = vec![session_row(admin, group.head.0, &group.head.1, full)];
-    for (owner, member) in &group.members {
-        rows.push(Session {
-            member_of: Some(rows[0].id.clone()),
-            ..session_row(admin, *owner, member, full)
-        });
+fn group_rows(admin: &Admin, replicas: &ReplicaNames<'_>, group: &SessionGroup, full: bool) -> Vec<Session> {
+    let mut rows = vec![session_row(admin, replicas, &group.head, full)];
+    for member in &group.members {
+        let mut row = session_row(admin, replicas, member, full);
+        row.member_of = Some(rows[0].id.clone());
+        row.attribution.via = rows[0].attribution.route.clone();
+        rows.push(row);
     }
     rows
 }
 
-fn session_row(admin: &Admin, owner: NodeRef, report: &SessionReport, full: bool) -> Session {
+fn session_row(
+    admin: &Admin,
+    replicas: &ReplicaNames<'_>,
+    (owner, report): &(NodeRef, SessionReport),
+    full: bool,
+) -> Session {
     // The id that the client holds, or an equivalent one if the secret has been rotated since.
     let sealed = admin.cluster.seal_keys().seal(report.nonce, &report.birth).unwrap_or_default();
     let caller = Some(report.birth.principal).filter(|caller| *caller != Principal::ANYONE);
@@ -137,15 +178,19 @@ fn session_row(admin: &Admin, owner: NodeRef, report: &SessionReport, full: bool
     let age_s = |since_s| seconds_since_epoch().saturating_sub(since_s);
     Session {
         id: if full { &sealed } else { short_id(&sealed) }.to_owned(),
-        route: admin.backends.route_path(report.birth.route),
-        owner: admin.cluster.name_of(owner),
+        attribution: Attribution {
+            caller: caller.map(|caller| caller.to_string()),
+            route: admin.backends.route_path(report.birth.route),
+            replica: replicas.of_session(*owner, report),
+            ..Attribution::default()
+        },
+        owner: admin.cluster.name_of(*owner),
         epoch: report.epoch,
         state: if report.is_idle { "idle" } else { "live" }.to_owned(),
         age_s: age_s(report.birth.minted_s),
         idle_s: report.idle_s,
         streams: report.streams,
         client: report.client.as_deref().map(str::to_owned),
-        caller: caller.map(|caller| caller.to_string()),
         caller_state: caller_state.map(|id| id.to_string()),
         shared_state: shared_state.map(|id| id.to_string()),
         protocol: report.protocol.as_deref().map(str::to_owned),
@@ -157,7 +202,7 @@ fn session_row(admin: &Admin, owner: NodeRef, report: &SessionReport, full: bool
 
 /// Ends a session, whichever node owns it.
 pub(super) async fn end_session(admin: &Admin, text: &str) -> Response {
-    let id = match lookup::resolve_id(admin, text).await {
+    let id = match lookup::resolve_id(admin, lookup::find_id(&names::decode(text))).await {
         Ok(id) => id,
         Err(why) => return error_response(StatusCode::NOT_FOUND, &why.to_string()),
     };
@@ -198,7 +243,7 @@ mod tests {
     #[test]
     fn parses_query_and_names_invalid_parameter() {
         let plain = list_query("").expect("everything has a default");
-        assert_eq!((plain.cluster_wide, plain.limit, plain.full), (false, LIMIT_DEFAULT, false));
+        assert_eq!((plain.cluster_wide, plain.limit, plain.full), (true, LIMIT_DEFAULT, false));
         let after = BASE64URL_NOPAD.encode(&[7; 12]);
         let all =
             list_query(&format!("scope=cluster&limit=1000&full=1&after={after}")).expect("all parameters");
@@ -217,6 +262,7 @@ mod tests {
             ("full=yes", "full"),
             ("group=yes", "group"),
             ("page=2", "page"),
+            ("tool=add", "tool"),
         ] {
             let message = list_query(bad).expect_err(bad).to_string();
             assert!(message.contains(word), "{bad}: {message}");

@@ -13,7 +13,7 @@ pub(crate) const MEMBER_FAILURE_GAP_MS: u64 = 5_000;
 /// How long the rest of a rejected upload is read and discarded. Most clients read the response only after they have
 /// sent their request, and would see a reset instead of the error.
 pub(crate) const IMPORT_DISCARD_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a deadline waits for its retirement to reach all nodes, and how often they are asked. Gossip takes under a second.
+/// How long `retire` waits for the retirement to reach all nodes, and how often they are asked. Gossip takes under a second.
 pub(crate) const RETIREMENT_SPREAD_MAX: Duration = Duration::from_secs(3);
 pub(crate) const RETIREMENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A difference is reported after this long, so that all nodes can load files that were changed together.
@@ -34,3 +34,10 @@ pub(crate) const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(60);
 /// After this time without a change, all clients of shared storage see the same files. NFS caches attributes for 60 s, and
 /// clocks may differ by as much.
 pub(crate) const STORAGE_SETTLED_AFTER: Duration = Duration::from_secs(120);
+/// The dashboard lists the replicas every 2 s, which must not cost each of them a connection from each node.
+pub(crate) const REPLICA_PROBE_PAUSE: Duration = Duration::from_secs(5);
+/// How often a node with a listener asks a peer for the events that it could not see itself.
+pub(crate) const EVENT_IMPORT_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a large echo may take before small ones test its link. With two of those, this stays below a query's timeout.
+pub(crate) const LARGE_ECHO_WAIT: Duration = Duration::from_secs(1);
+pub(crate) const SMALL_ECHO_TIMEOUT: Duration = Duration::from_millis(500);

@@ -3,16 +3,21 @@
 use super::Admin;
 use super::callers::add_names;
 use super::query::QueryError;
+use crate::timers::{REMOTE_SERVER_TIMEOUT, REPLICA_PROBE_PAUSE};
 use proto::id::NodeName;
 use proto::wire::{ReplicaReport, ReplicaState};
+use ringway_cluster::queries::{Query, Responder, Wait};
+use ringway_cluster::version::Feature;
 use ringway_gateway::backends::RetiredUpstream;
 use ringway_gateway::cluster_queries::replica_users::{
     ClusterUsers, ListReplicaUsers, ReplicaUser, ReplicaUsers,
 };
 use ringway_gateway::cluster_queries::upstreams::UpstreamStatus;
 use ringway_gateway::events::now_ms;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use tokio::time::{Instant, timeout};
 
 /// Parses `scope=cluster|node`, and returns whether to query all nodes.
 pub fn is_cluster_scope(query: &str) -> Result<bool, QueryError> {
@@ -58,6 +63,12 @@ impl Listing {
 }
 
 pub(super) async fn list_upstreams(admin: &Admin, is_cluster_scope: bool) -> Value {
+    if is_cluster_scope {
+        // A node that does not answer is named in the list.
+        let _ = admin.nodes.ask_all(admin, ProbeReplicas, Wait::AtMost(REMOTE_SERVER_TIMEOUT)).await;
+    } else {
+        admin.respond(ProbeReplicas).await;
+    }
     let retired = admin.retired.snapshot();
     let query = ListReplicaUsers { with_sessions: !retired.is_empty() };
     let Listing { upstreams, users, unreachable } = Listing::new(admin, is_cluster_scope, query).await;
@@ -84,6 +95,35 @@ pub(super) async fn list_upstreams(admin: &Admin, is_cluster_scope: bool) -> Val
         "unreachable": unreachable,
         "sessions_moving": users.is_unsettled,
     })
+}
+
+/// Lets a node check its replicas before it lists them.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ProbeReplicas;
+
+impl Query for ProbeReplicas {
+    type Answer = ();
+    const NAME: &'static str = "probe_replicas";
+    const SINCE: Feature = Feature::since(0, 9);
+}
+
+impl Responder<ProbeReplicas> for Admin {
+    async fn respond(&self, _: ProbeReplicas) -> Option<()> {
+        let Ok(mut probed_at) = self.probes.replicas_probed_at.clone().try_lock_owned() else {
+            return Some(());
+        };
+        if probed_at.is_some_and(|at| at.elapsed() < REPLICA_PROBE_PAUSE) {
+            return Some(());
+        }
+        // A probe of a silent replica outlasts this query, and its result shows in the next list.
+        let backends = self.backends.clone();
+        let probing = ringway_runtime::spawn(async move {
+            backends.probe_replicas().await;
+            *probed_at = Some(Instant::now());
+        });
+        let _ = timeout(REMOTE_SERVER_TIMEOUT, probing).await;
+        Some(())
+    }
 }
 
 fn retirement_json(entry: &RetiredUpstream) -> Value {

@@ -113,6 +113,22 @@ pub enum Denied {
     InsufficientScope,
     /// The token can't be verified because the issuer's keys are unavailable.
     KeysUnavailable,
+    /// The credentials are valid, but an operator has blocked their caller.
+    Blocked(Principal),
+}
+
+impl Denied {
+    pub const BLOCKED: &str = "An operator has blocked this user";
+
+    /// Returns a sentence for the caller.
+    pub const fn reason(&self) -> &'static str {
+        match self {
+            Self::BadCredentials(why) => why,
+            Self::InsufficientScope => "The token lacks a scope that the route requires",
+            Self::KeysUnavailable => "The issuer's keys are unavailable",
+            Self::Blocked(_) => Self::BLOCKED,
+        }
+    }
 }
 
 /// Hashes an authentication method and the parts of an identity. Each is length-prefixed, so that different identities

@@ -26,7 +26,13 @@ pub fn principal_for_name(auth: &Auth, name: &str) -> Option<Principal> {
 /// Returns the principals that `name` can mean, with or without its prefix.
 pub fn principals_for_name(auth: &Auth, name: &str) -> Vec<Principal> {
     let prefixes: &[&str] = if needs_prefix(auth) { &["", "key:", "token:"] } else { &[""] };
-    prefixes.iter().filter_map(|prefix| principal_for_name(auth, &format!("{prefix}{name}"))).collect()
+    let bare = match auth {
+        Auth::ApiKeys(_, None) => name.strip_prefix("key:"),
+        Auth::Jwt(_) if !needs_prefix(auth) => name.strip_prefix("token:"),
+        Auth::ApiKeys(..) | Auth::Jwt(_) | Auth::Header(_) => None,
+    };
+    let spellings = prefixes.iter().map(|prefix| format!("{prefix}{name}")).chain(bare.map(str::to_owned));
+    spellings.filter_map(|name| principal_for_name(auth, &name)).collect()
 }
 
 /// Returns whether any of the route's auth methods maps the caller `name` to `principal`. `name` has no `key:` or

@@ -3,6 +3,7 @@
 use crate::timers::FLAG_TIME_MAX;
 use clap::builder::{PathBufValueParser, TypedValueParser, ValueParser};
 use clap::{Arg, Args, Command};
+use ringway_admin_api::Filter;
 use ringway_config::{BadDuration, LogFormat, parse_duration, resolve_path};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -115,6 +116,51 @@ pub(super) struct AdminArgs {
     pub(super) json: bool,
 }
 
+/// The flags that narrow any view.
+#[derive(Debug, Args)]
+pub(super) struct FilterArgs {
+    /// Only this user: an API key's name, or a token's subject or alias
+    #[arg(long, alias = "user", value_name = "NAME")]
+    caller: Option<String>,
+    /// Only this route; for a merged route, also its use of its members
+    #[arg(long, value_name = "PATH")]
+    route: Option<String>,
+    /// Only this replica: its URL, or its host and port
+    #[arg(long, value_name = "URL")]
+    replica: Option<String>,
+}
+
+/// The flags of the views that list calls.
+#[derive(Debug, Args)]
+pub(super) struct CallFilterArgs {
+    #[command(flatten)]
+    filter: FilterArgs,
+    /// Only this tool
+    #[arg(long, value_name = "NAME")]
+    tool: Option<String>,
+    /// Maximum number of entries
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1_000))]
+    limit: u16,
+}
+
+impl FilterArgs {
+    pub(super) fn to_filter(&self) -> Filter {
+        let Self { caller, route, replica } = self;
+        Filter { caller: caller.clone(), route: route.clone(), tool: None, replica: replica.clone() }
+    }
+}
+
+impl CallFilterArgs {
+    pub(super) fn to_filter(&self) -> Filter {
+        Filter { tool: self.tool.clone(), ..self.filter.to_filter() }
+    }
+
+    pub(super) fn to_query(&self) -> String {
+        let mut query = form_urlencoded::Serializer::new(String::new());
+        query.extend_pairs(self.to_filter().pairs()).append_pair("limit", &self.limit.to_string()).finish()
+    }
+}
+
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 pub(super) enum Scope {
     /// Only the contacted node
@@ -168,8 +214,10 @@ pub(super) struct RetireArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct SessionsArgs {
+    #[command(flatten)]
+    pub(super) filter: FilterArgs,
     /// Which nodes' sessions to list
-    #[arg(long, value_enum, default_value = "node")]
+    #[arg(long, value_enum, default_value = "cluster")]
     pub(super) scope: Scope,
     /// Maximum number of sessions
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1_000))]

@@ -2,6 +2,7 @@
 
 use super::admin::AdminClient;
 use super::args::AdminArgs;
+use super::query::encode_segment;
 use super::runtime::{CliError, build_runtime};
 use super::table::{self, colourize, format_cell};
 use crate::timers::EVENTS_SILENCE_MAX;
@@ -26,8 +27,7 @@ pub(super) fn run(args: &AdminArgs) -> Result<(), CliError> {
 
 /// Prints the nodes' log lines about a session, and its current state.
 pub(super) fn print_history(args: &AdminArgs, id: &str) -> Result<(), CliError> {
-    let path: String = form_urlencoded::byte_serialize(id.as_bytes()).collect();
-    let response = AdminClient::new(args)?.get(&format!("/v1/sessions/{path}"))?;
+    let response = AdminClient::new(args)?.get(&format!("/v1/sessions/{}", encode_segment(id)))?;
     let colours = table::is_coloured();
     for event in response["events"].as_array().into_iter().flatten() {
         let text = if args.json { event.to_string() } else { format_log_line(event, colours) };

@@ -1,6 +1,6 @@
 //! `ringway failures`: shows why recent requests have failed.
 
-use crate::args::AdminArgs;
+use crate::args::{AdminArgs, CallFilterArgs};
 use crate::events::format_time;
 use crate::query::{check_complete, fetch_for_display};
 use crate::runtime::CliError;
@@ -9,36 +9,24 @@ use ringway_admin_api::{FailedRequest, FailureList};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct FailuresArgs {
-    /// Show only this user: an API key's name, or a token's subject or alias
-    #[arg(long, alias = "user", value_name = "NAME")]
-    caller: Option<String>,
-    /// Show only this route; for a merged route, also its calls to members
-    #[arg(long, value_name = "PATH")]
-    route: Option<String>,
-    /// Maximum number of failures
-    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1_000))]
-    limit: u16,
+    #[command(flatten)]
+    filter: CallFilterArgs,
     #[command(flatten)]
     admin: AdminArgs,
 }
 
 pub(super) fn run(args: &FailuresArgs) -> Result<(), CliError> {
-    let pairs = [("caller", &args.caller), ("route", &args.route), ("limit", &Some(args.limit.to_string()))];
-    let query = form_urlencoded::Serializer::new(String::new())
-        .extend_pairs(pairs.iter().filter_map(|(key, value)| Some((key, value.as_ref()?))))
-        .finish();
-    let Some(list) = fetch_for_display::<FailureList>(&args.admin, &format!("/v1/failures?{query}"))? else {
-        return Ok(());
-    };
+    let path = format!("/v1/failures?{}", args.filter.to_query());
+    let Some(list) = fetch_for_display::<FailureList>(&args.admin, &path)? else { return Ok(()) };
 
     if list.more {
-        eprintln!("There are earlier failures; --limit shows up to 1000.");
+        eprintln!("There are earlier failures, which the numbers below leave out; --limit shows up to 1000.");
     }
     for group in group_equal(&list.failures).iter().rev() {
         table::print_line(&format_group(group));
     }
     check_complete(&list.unreachable)?;
-    match &args.caller {
+    match &args.filter.to_filter().caller {
         _ if !list.failures.is_empty() => {}
         Some(name) => eprintln!(
             "The running nodes recall no failure of {}. A request with a wrong key or token has no caller: try without --caller.",
@@ -53,8 +41,9 @@ pub(super) fn run(args: &FailuresArgs) -> Result<(), CliError> {
 /// groups and each group's entries are newest first.
 fn group_equal(failures: &[FailedRequest]) -> Vec<Vec<&FailedRequest>> {
     fn key(failure: &FailedRequest) -> impl PartialEq {
-        let FailedRequest { caller, client, route, via, method, tool, reason, cause, .. } = failure;
-        (caller.as_ref().or(client.as_ref()), route, via, tool.as_ref().or(method.as_ref()), reason, cause)
+        let FailedRequest { attribution, client, method, reason, cause, .. } = failure;
+        let client = if attribution.caller.is_none() { client.as_ref() } else { None };
+        (attribution, client, method, reason, cause)
     }
     let mut groups: Vec<Vec<&FailedRequest>> = Vec::new();
     for failure in failures {
@@ -69,18 +58,18 @@ fn group_equal(failures: &[FailedRequest]) -> Vec<Vec<&FailedRequest>> {
 /// Shows the group's latest failure, and its latest stderr.
 fn format_group(group: &[&FailedRequest]) -> String {
     let failure = group[0];
-    let FailedRequest { caller, caller_name, client, route, via, method, tool, .. } = failure;
-    let who = if caller.is_some() { table::caller_cell(caller_name, caller) } else { format_cell(client) };
-    let via = via.as_ref().map(|merged| format!(" via {}", format_cell(merged))).unwrap_or_default();
-    let [route, what] = [route.as_ref(), tool.as_ref().or(method.as_ref())].map(|text| format_cell(&text));
-    let mut head =
-        format!("{}  {who}  {route}{via}  {what}  {}", format_time(failure.at), format_cell(&failure.reason));
-    if let [_, .., earliest] = group {
-        head += &format!("  ({} times since {})", group.len(), format_time(earliest.at));
+    let FailedRequest { at, attribution, client, method, reason, .. } = failure;
+    let (who, route) = (table::who_cell(attribution, client), table::route_cell(attribution));
+    let what = format_cell(&attribution.tool.as_ref().or(method.as_ref()));
+    let mut head = format!("{}  {who}  {route}  {what}  {}", format_time(*at), format_cell(reason));
+    let times: u64 = group.iter().map(|failure| 1 + failure.repeats).sum();
+    if times > 1 {
+        head += &format!("  ({times} times since {})", format_time(group[group.len() - 1].at));
     }
+    let replica = attribution.replica.as_ref().map(|name| format!("replica: {}", format_cell(name)));
     let stderr = group.iter().map(|it| &it.stderr).find(|lines| !lines.is_empty());
     let stderr = stderr.into_iter().flatten().map(|line| format!("stderr: {}", format_cell(line)));
-    Vec::from_iter([head, format_cell(&failure.cause)].into_iter().chain(stderr)).join("\n  ")
+    Vec::from_iter([head, format_cell(&failure.cause)].into_iter().chain(replica).chain(stderr)).join("\n  ")
 }
 
 #[cfg(test)]
@@ -98,14 +87,14 @@ mod tests {
         let failures = [
             failure(4, "a", &[]),
             failure(3, "b", &[]),
-            failure(2, "a", &["new"]),
+            FailedRequest { repeats: 120, ..failure(2, "a", &["new"]) },
             failure(1, "a", &["old"]),
         ];
         let texts = Vec::from_iter(group_equal(&failures).iter().map(|group| format_group(group)));
 
         let [repeated, single] = &texts[..] else { panic!("{texts:?}") };
         assert!(
-            repeated.ends_with(&format!("(3 times since {})\n  a\n  stderr: new", format_time(1))),
+            repeated.ends_with(&format!("(123 times since {})\n  a\n  stderr: new", format_time(1))),
             "{repeated}"
         );
         assert!(!single.contains("times"), "{single}");

@@ -8,6 +8,8 @@ mod admin;
 mod admin_access;
 mod args;
 mod backup;
+mod block;
+mod calls;
 mod chaos;
 mod check;
 mod client_settings;
@@ -144,15 +146,31 @@ enum Command {
     Status(AdminArgs),
     /// Show why recent calls have failed, with their servers' stderr
     Failures(failures::FailuresArgs),
+    /// List the latest calls, or compare tools, callers or replicas by their calls, errors and latency
+    Calls(calls::CallsArgs),
+    /// Refuse a user at all nodes, or list the blocked users
+    Block {
+        /// An API key's name, or a token's subject or alias
+        name: Option<String>,
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
+    /// Admit a blocked user again
+    Unblock {
+        /// The name, as `ringway block` lists it
+        name: String,
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
     /// List or revoke the accounts that users have connected
     Accounts(accounts::AccountsArgs),
-    /// Delete a user's sessions, servers, homes, accounts and states on all nodes
+    /// Block a user, and delete the user's sessions, servers, homes, accounts and states on all nodes
     RemoveUser(remove_user::RemoveUserArgs),
     /// List the nodes of the cluster
     Members(AdminArgs),
     /// Show each node's share of the hash ring, and its sessions
     Ring(AdminArgs),
-    /// Show which node owns a session, and why
+    /// Show a session's caller, replica and owner, and why that node owns it
     Locate {
         /// The session id, as in the Mcp-Session-Id header or as `ringway sessions` shows it
         id: String,
@@ -162,7 +180,7 @@ enum Command {
         #[command(flatten)]
         admin: AdminArgs,
     },
-    /// List the sessions of a node or of the whole cluster
+    /// List the cluster's sessions, with their callers and replicas
     Sessions(SessionsArgs),
     /// End a session on any node; its client gets 404 from then on
     End {
@@ -293,6 +311,10 @@ fn run(cli: Cli, servers: &Servers) -> ExitCode {
         Command::Ready(args) => query::check_ready(&args),
         Command::Status(args) => status::run(&args),
         Command::Failures(args) => failures::run(&args),
+        Command::Calls(args) => calls::run(&args),
+        Command::Block { name: None, admin } => block::list(&admin),
+        Command::Block { name: Some(name), admin } => block::set(&admin, &name, true),
+        Command::Unblock { name, admin } => block::set(&admin, &name, false),
         Command::Accounts(args) => accounts::run(&args),
         Command::RemoveUser(args) => remove_user::run(&args),
         Command::Members(args) => query::print_nodes(&args),

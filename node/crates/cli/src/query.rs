@@ -126,29 +126,41 @@ pub(super) fn locate(args: &AdminArgs, id: &str, is_key: bool) -> Result<(), Cli
     let kind = if is_key { "key" } else { "session" };
     let query: String = form_urlencoded::Serializer::new(String::new()).append_pair(kind, id).finish();
     let path = format!("/v1/ring/lookup?{query}");
-    let Some(response) = fetch_for_display::<Value>(args, &path)? else { return Ok(()) };
-
-    table::print_line(&format_cell(&response["why"]));
-    let successors = table::cells(&response["successors"]);
-    let mut rows: Vec<Vec<String>> = ["owner", "home", "state", "epoch", "route"]
-        .iter()
-        .map(|key| vec![(*key).to_owned(), format_cell(&response[key])])
-        .collect();
-    rows.push(vec!["successors".to_owned(), successors.join(", ")]);
-    table::print(&rows);
-    if let Some(members) = response["members"].as_array() {
-        let row = |member: &Value| table::cells(&["route", "state", "owner", "id"].map(|key| &member[key]));
-        table::print_line("");
-        table::print_headed(&["MEMBER", "STATE", "OWNER", "SESSION"], members.iter().map(row));
+    let response = AdminClient::new(args)?.get(&path)?;
+    if args.json {
+        print_json(&response)?;
+    } else {
+        print_location(&response);
     }
-    Ok(())
+    if response["state"] == "unknown" { Err(CliError::Reported) } else { Ok(()) }
+}
+
+fn print_location(found: &Value) {
+    table::print_line(&format_cell(&found["why"]));
+    let keys = ["owner", "home", "state", "epoch", "route", "replica"];
+    let mut rows = Vec::from(keys.map(|key| vec![key.to_owned(), format_cell(&found[key])]));
+    let [name, hash] = ["caller_name", "caller"].map(|key| found[key].as_str().map(str::to_owned));
+    rows.push(vec!["caller".to_owned(), table::caller_cell(&name, &hash)]);
+    let others = found["successors"].as_array().into_iter().flatten().filter(|node| **node != found["owner"]);
+    rows.push(vec!["successors".to_owned(), ringway_text::join_list(others.map(format_cell))]);
+    table::print(&rows);
+
+    if let Some(members) = found["members"].as_array() {
+        let keys = ["route", "state", "owner", "id", "replica"];
+        let row = |member: &Value| table::cells(&keys.map(|key| &member[key]));
+        table::print_line("");
+        table::print_headed(&["MEMBER", "STATE", "OWNER", "SESSION", "REPLICA"], members.iter().map(row));
+    }
+}
+
+/// Percent-encodes an operator's text, so that it is one segment of a path.
+pub(super) fn encode_segment(text: &str) -> String {
+    form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>().replace('+', "%20")
 }
 
 pub(super) fn end_session(args: &AdminArgs, id: &str) -> Result<(), CliError> {
-    // Percent-encoded, so that it can't change the path. The node rejects invalid ids.
-    let id: String = form_urlencoded::byte_serialize(id.as_bytes()).collect();
     let admin = AdminClient::new(args)?;
-    let path = format!("/v1/sessions/{id}");
+    let path = format!("/v1/sessions/{}", encode_segment(id));
     let response = build_runtime()?.block_on(admin.fetch(Method::DELETE, &path, String::new()))?;
     print_result(args, &response, &format!("{} has ended", format_cell(&response["id"])))
 }

@@ -1,9 +1,9 @@
-//! `ringway remove-user`: deletes all that the cluster has of a user, after a confirmation.
+//! `ringway remove-user`: blocks a user, and deletes all that the cluster has of the user, after a confirmation.
 
 use crate::admin::AdminClient;
 use crate::args::AdminArgs;
 use crate::confirm::confirm;
-use crate::query::print_result;
+use crate::query::{encode_segment, print_result};
 use crate::runtime::{CliError, build_runtime};
 use crate::table::{self, format_cell};
 use hyper::Method;
@@ -28,8 +28,8 @@ pub(super) struct RemoveUserArgs {
 pub(super) fn run(args: &RemoveUserArgs) -> Result<(), CliError> {
     let (admin, runtime) = (AdminClient::new(&args.admin)?, build_runtime()?);
     let request = |method, name: &str| {
-        let name = form_urlencoded::byte_serialize(name.as_bytes()).collect::<String>().replace('+', "%20");
-        runtime.block_on(admin.fetch_without_timeout(method, &format!("/v1/users/{name}"), String::new()))
+        let path = format!("/v1/users/{}", encode_segment(name));
+        runtime.block_on(admin.fetch_without_timeout(method, &path, String::new()))
     };
     if args.name.trim().is_empty() {
         return Err(CliError::usage("the user's name is empty"));
@@ -48,7 +48,7 @@ pub(super) fn run(args: &RemoveUserArgs) -> Result<(), CliError> {
         eprintln!("{plan}");
         confirm(
             "remove-user",
-            "Delete all of this, with the states' history and backup? This can't be undone.",
+            "Block the user, and delete all of this, with the states' history and backup? This can't be undone.",
         )?;
     }
 
@@ -104,15 +104,15 @@ fn caveats(user: &User, name: &str) -> Vec<String> {
         let absent = table::cells(&user.absent).join(", ");
         lines.push(format!("Absent: {absent}. A node keeps its data of {name} until you run the command again with that node."));
     }
+    if user.blocked {
+        lines.push(format!("{name} is blocked until you run `ringway unblock`."));
+    }
     if !user.keys.is_empty() {
         let (files, nodes) = (
             distinct(&user.keys, "", |key| Some(&key.id)),
             distinct(&user.keys, " at ", |key| key.node.as_ref()),
         );
-        lines.push(format!("The API key of {name} is still valid: delete its line in {files}{nodes}."));
-    }
-    if let Some(authority) = &user.admitted_by {
-        lines.push(format!("{name} can connect again until {} refuses the user.", format_cell(authority)));
+        lines.push(format!("The API key of {name} is still listed: delete its line in {files}{nodes}."));
     }
     lines
 }

@@ -21,18 +21,9 @@ fn route_row(route: &Value) -> Vec<String> {
     let calls = &route["last_minute"];
     let mut row = vec![format_cell(&route["path"]), format_cell(&route["kind"])];
     row.extend(["calls", "errors", "refused"].map(|key| format_cell(&calls[key])));
-    row.extend(["p50_ms", "p99_ms"].map(|key| latency_cell(&calls[key])));
+    row.extend(["p50_ms", "p99_ms"].map(|key| table::latency_cell(calls[key].as_f64())));
     row.push(if route["auth"].is_null() { "none".to_owned() } else { format_cell(&route["auth"]) });
     row
-}
-
-fn latency_cell(milliseconds: &Value) -> String {
-    match milliseconds.as_f64() {
-        None => "-".to_owned(),
-        Some(ms @ ..10.0) => format!("{ms:.1}ms"),
-        Some(ms @ ..1_000.0) => format!("{ms:.0}ms"),
-        Some(ms) => format!("{:.1}s", ms / 1e3),
-    }
 }
 
 fn print_details(route: &Value) {

@@ -1,14 +1,13 @@
-//! `ringway sessions`: lists the sessions of a node or of the whole cluster.
+//! `ringway sessions`: lists the sessions of the cluster, or of one node.
 
 use super::admin::AdminClient;
-use super::args::{Scope, SessionsArgs};
+use super::args::SessionsArgs;
 use super::query::{check_complete, print_json};
 use super::runtime::CliError;
 use super::table::{self, duration_cell};
-use ringway_admin_api::{self as api, Session};
+use ringway_admin_api::{self as api, Attribution, Session};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::io::IsTerminal;
 
 /// The admin endpoint's maximum page size.
 const PAGE_MAX: u16 = 1_000;
@@ -35,9 +34,6 @@ pub(super) fn run(args: &SessionsArgs) -> Result<(), CliError> {
     print_table(&sessions);
     let more = next.map(|next| format!(", and there are more: use --all, or --after {next}"));
     table::print_line(&(table::count(sessions.len(), "session") + &more.unwrap_or_default()));
-    if matches!(args.scope, Scope::Node) && std::io::stderr().is_terminal() {
-        eprintln!("Only this node's sessions are listed; --scope cluster lists those of all nodes.");
-    }
     check_complete(&unreachable)
 }
 
@@ -54,6 +50,7 @@ fn list_path(args: &SessionsArgs, after: Option<&str>) -> String {
     let mut query = form_urlencoded::Serializer::new(String::new());
     query.append_pair("scope", args.scope.as_str()).append_pair("limit", &limit.to_string());
     query.append_pair("full", if args.full { "1" } else { "0" });
+    query.extend_pairs(args.filter.to_filter().pairs());
     if let Some(after) = after {
         query.append_pair("after", after);
     }
@@ -83,7 +80,16 @@ fn print_table(sessions: &[Session]) {
         ["ID", "ROUTE", "OWNER", "STATE", "AGE", "IDLE", "STREAMS", "EPOCH", "CLIENT", "PROTOCOL", "SAVED"];
     let mut rows = vec![headings.map(str::to_owned).to_vec()];
     for session in sessions {
-        let Session { id, route, owner, streams, epoch, client, protocol, .. } = session;
+        let Session {
+            id,
+            attribution: Attribution { route, .. },
+            owner,
+            streams,
+            epoch,
+            client,
+            protocol,
+            ..
+        } = session;
         let id = if session.member_of.is_some() { &format!("  {id}") } else { id };
         let state = if session.asleep { "asleep" } else { &session.state };
         let [age, idle] = [session.age_s, session.idle_s].map(u64::from).map(duration_cell);
@@ -92,11 +98,12 @@ fn print_table(sessions: &[Session]) {
             id, route, owner, state, age, idle, streams, epoch, client, protocol, saved,
         )));
     }
-    if sessions.iter().any(|session| session.caller.is_some()) {
-        rows[0].push("CALLER".to_owned());
-        for (row, session) in rows[1..].iter_mut().zip(sessions) {
-            row.push(table::caller_cell(&session.caller_name, &session.caller));
-        }
+    let has_callers = sessions.iter().any(|session| session.attribution.caller.is_some());
+    rows[0].extend(has_callers.then(|| "CALLER".to_owned()));
+    rows[0].push("REPLICA".to_owned());
+    for (row, Session { attribution, .. }) in rows[1..].iter_mut().zip(sessions) {
+        row.extend(has_callers.then(|| table::who_cell(attribution, &None)));
+        row.push(table::format_cell(&attribution.replica));
     }
     table::print(&rows);
 }

@@ -1,5 +1,6 @@
 //! Prints aligned tables, with colours on a terminal.
 
+use ringway_admin_api::Attribution;
 use ringway_text::escape_unprintable;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -28,6 +29,27 @@ pub(super) fn count<N: Display + PartialEq + From<u8>>(number: N, noun: &str) ->
 /// Formats the caller of a session or state: the name, or else the start of the caller's hash.
 pub(super) fn caller_cell(name: &Option<String>, hash: &Option<String>) -> String {
     name.as_ref().map_or_else(|| format!("{:.8}", format_cell(hash)), format_cell)
+}
+
+/// Formats who has made a call: the caller, or else the client's address.
+pub(super) fn who_cell(attribution: &Attribution, client: &Option<String>) -> String {
+    let Attribution { caller, caller_name, .. } = attribution;
+    if caller.is_some() { caller_cell(caller_name, caller) } else { format_cell(client) }
+}
+
+/// Formats a route, with the merged route through which it was used.
+pub(super) fn route_cell(Attribution { route, via, .. }: &Attribution) -> String {
+    let via = via.as_ref().map(|merged| format!(" via {}", format_cell(merged))).unwrap_or_default();
+    format_cell(route) + &via
+}
+
+pub(super) fn latency_cell(milliseconds: impl Into<Option<f64>>) -> String {
+    match milliseconds.into() {
+        None => "-".to_owned(),
+        Some(ms @ ..10.0) => format!("{ms:.1}ms"),
+        Some(ms @ ..1_000.0) => format!("{ms:.0}ms"),
+        Some(ms) => format!("{:.1}s", ms / 1e3),
+    }
 }
 
 /// Formats a number of seconds in its two largest units.

@@ -15,7 +15,29 @@ pub(super) fn run(args: &UpstreamsArgs) -> Result<(), CliError> {
     let headings = columns.headings();
     let headings = Vec::from_iter(headings.iter().map(String::as_str));
     table::print_headed(&headings, upstreams.iter().map(|upstream| upstream_row(upstream, columns)));
+    for upstream in upstreams {
+        print_remaining_users(upstream);
+    }
     check_complete(&response["unreachable"])
+}
+
+fn print_remaining_users(upstream: &Value) {
+    let Some(users) = upstream["users"].as_array().filter(|users| !users.is_empty()) else { return };
+    let address = upstream["address"].as_str().map(|address| format!(" at {address}")).unwrap_or_default();
+    let [url, route] = ["upstream", "route"].map(|key| format_cell(&upstream[key]));
+    table::print_line(&format!("\nStill using the retired {url}{address} of {route}:"));
+    table::print_headed(&["CALLER", "SESSION", "IDLE"], users.iter().map(user_row));
+
+    let total: u64 = ["sessions_in_use", "callers"].iter().filter_map(|key| upstream[key].as_u64()).sum();
+    if let Some(more @ 1..) = total.checked_sub(users.len() as u64) {
+        table::print_line(&format!("and {more} more, who were less recently active"));
+    }
+}
+
+fn user_row(user: &Value) -> Vec<String> {
+    let [name, hash] = ["caller_name", "caller"].map(|key| user[key].as_str().map(str::to_owned));
+    let who = if hash.is_some() { table::caller_cell(&name, &hash) } else { format_cell(&user["address"]) };
+    vec![who, format_cell(&user["session"]), duration_cell(user["idle_s"].as_u64())]
 }
 
 /// The columns that appear only if some replica has a value to show.

@@ -102,7 +102,7 @@ impl Cluster {
         self.electorate()?.seats.into_iter().find(|tag| self.name_of_tag(*tag) == name.as_str())
     }
 
-    fn name_of_tag(&self, tag: Tag) -> String {
+    pub fn name_of_tag(&self, tag: Tag) -> String {
         let listed = self.topology().view.by_tag(tag).map(|info| info.name.clone());
         let name = listed.or_else(|| self.seat_names.locked().get(&tag).cloned());
         name.map_or_else(|| format!("{:08x}", tag.0), |name| name.to_string())

@@ -124,7 +124,7 @@ fn read_config(
     let addresses = Addresses::derive(address_settings(table, flags, errors), &context, errors);
     let client_addresses = dns::client_addresses(table, errors);
     let dns = dns::read(table, addresses.as_ref(), &client_addresses, errors);
-    let tls = read_tls(table, flags, config_file, errors);
+    let (tls, tls_allows_plain) = read_tls(table, flags, config_file, errors).unzip();
     let admin_token = read_admin_token(table, addresses.as_ref(), config_file, errors);
 
     let names_edition = crate::edition::read(table, flags.edition.as_deref(), errors);
@@ -196,6 +196,7 @@ fn read_config(
         admin_token,
         routes: routes.into_iter().map(Arc::new).collect(),
         tls,
+        tls_allows_plain: tls_allows_plain == Some(true),
         limits,
         buffered_len_max,
         file_has_settings,
@@ -535,18 +536,20 @@ fn resolve_setting_path(config_file: Option<&Path>, setting: &Located<String>) -
     resolve_path(folder, &setting.value)
 }
 
-/// Reads the paths of the certificate and its key, each from a flag, a variable or the file.
+/// Reads the paths of the certificate and its key, each from a flag, a variable or the file. Also returns `allow_plain`.
 fn read_tls(
     table: &mut ConfigTable<'_>,
     flags: &Flags,
     config_file: Option<&Path>,
     errors: &mut ConfigErrors,
-) -> Option<TlsFiles> {
+) -> Option<(TlsFiles, bool)> {
     let (mut cert, mut key, mut location) = (None, None, None);
+    let mut allows_plain = false;
     if let Some(mut tls) = table.take_table("tls", errors) {
         let errors_before = errors.0.len();
         cert = tls.value.take_string("cert", errors);
         key = tls.value.take_string("key", errors);
+        allows_plain = tls.value.take_boolean("allow_plain", errors).is_some_and(|setting| setting.value);
         location = tls.location;
         let has_wrong_type = errors.0.len() > errors_before;
         tls.value.finish(errors);
@@ -570,7 +573,7 @@ fn read_tls(
                 };
                 errors.add(location, format!("tls {name} {error}"));
             }
-            Some(files)
+            Some((files, allows_plain))
         }
         (None, None) if location.is_none() => None,
         (cert, key) => {

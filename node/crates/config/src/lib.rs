@@ -197,6 +197,8 @@ pub struct Config {
     pub admin_token: Option<AdminToken>,
     /// Certificate and key of the client port, if it uses TLS.
     pub tls: Option<TlsFiles>,
+    /// Whether the client port has TLS, and also serves clients without it.
+    pub tls_allows_plain: bool,
     pub limits: Limits,
     /// Limit on the total size of buffered messages.
     pub buffered_len_max: usize,

@@ -152,6 +152,9 @@ pub(crate) const SSE_POST_WAIT: Duration = Duration::from_secs(1);
 pub(crate) const SSE_REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Retry interval for ending a session whose owner runs a call or lacks a lease. The owner may change meanwhile.
 pub(crate) const SSE_END_RETRY: Duration = Duration::from_secs(1);
+/// How long a starting node holds its callers' requests while no peer tells it who is blocked. After that, it goes by its disk.
+pub(crate) const FIRST_BLOCKS_WAIT: Duration = Duration::from_secs(10);
+
 /// How long an HTTP+SSE client can still get the reply to a call that it has cancelled. Some servers send an error at
 /// once, and others leave the response open forever.
 pub(crate) const CANCELLED_REPLY_WAIT: Duration = Duration::from_secs(5);

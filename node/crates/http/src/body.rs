@@ -33,6 +33,8 @@ pub enum BodyError {
     Response,
     #[error("the route's call_timeout has passed")]
     CallTimeout,
+    #[error("the caller's access was withdrawn")]
+    Withdrawn,
 }
 
 /// The next part of a body; `None` at its end.

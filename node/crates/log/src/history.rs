@@ -2,12 +2,12 @@
 //! the target `ringway::session`, regardless of the log filter.
 
 use super::logging::json_line;
-use super::request_context;
-use proto::id::{Nonce, Principal};
+use super::request_context::{self, Parties};
+use proto::id::{Nonce, Principal, Tag};
 use proto::wire::{History, HistoryLine, LISTED_LEN_MAX};
 use ringway_runtime::MutexExt;
 use std::collections::VecDeque;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::{SystemTime, UNIX_EPOCH};
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Layer};
@@ -30,11 +30,29 @@ struct HistoryBuffer {
 }
 
 /// What a line is about.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 struct Subject {
     session: Option<Nonce>,
-    caller: Option<Principal>,
-    is_failure: bool,
+    failure: Option<LoggedFailure>,
+}
+
+/// What the history knows of a failed request besides its line.
+#[derive(Clone, Debug)]
+pub struct LoggedFailure {
+    pub kind: FailureKind,
+    /// The node that the request was forwarded to.
+    pub peer: Option<Tag>,
+    /// The number of later failures of this kind that have no line.
+    pub repeats: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FailureKind {
+    pub caller: Option<Principal>,
+    pub route: Option<String>,
+    pub reason: String,
+    pub tool: Option<String>,
+    pub upstream: Option<Arc<str>>,
 }
 
 impl HistoryBuffer {
@@ -45,6 +63,18 @@ impl HistoryBuffer {
             let Some((_, oldest)) = self.lines.pop_front() else { break };
             self.len -= oldest.json.len();
         }
+    }
+
+    /// Counts the failure with the latest equal one, or else with the latest of its caller, route and reason.
+    fn count_repeat(&mut self, kind: &FailureKind) {
+        let failures = self.lines.iter_mut().rev().filter_map(|(subject, _)| subject.failure.as_mut());
+        let mut similar = failures.filter(|logged| {
+            let other = &logged.kind;
+            (other.caller, &other.route, &other.reason) == (kind.caller, &kind.route, &kind.reason)
+        });
+        let Some(latest) = similar.next() else { return };
+        let equal = if latest.kind == *kind { None } else { similar.find(|logged| logged.kind == *kind) };
+        equal.unwrap_or(latest).repeats += 1;
     }
 
     /// Returns the latest lines about a session, as many as fit into one message.
@@ -71,11 +101,16 @@ pub fn session_history(nonce: Nonce) -> History {
     HISTORY.locked().for_session(nonce)
 }
 
-/// Returns this node's lines about failed requests, newest first, each with its caller.
-pub fn failure_history() -> Vec<(Option<Principal>, HistoryLine)> {
+/// Returns this node's lines about failed requests, newest first.
+pub fn failure_history() -> Vec<(LoggedFailure, HistoryLine)> {
     let history = HISTORY.locked();
-    let failures = history.lines.iter().rev().filter(|(subject, _)| subject.is_failure);
-    failures.map(|(subject, line)| (subject.caller, line.clone())).collect()
+    let lines = history.lines.iter().rev();
+    lines.filter_map(|(subject, line)| Some((subject.failure.clone()?, line.clone()))).collect()
+}
+
+/// Counts a failure that gets no line of its own.
+pub fn count_unlogged_failure(kind: &FailureKind) {
+    HISTORY.locked().count_repeat(kind);
 }
 
 /// Returns whether a line may belong to a session's history.
@@ -83,7 +118,7 @@ pub(super) fn is_history_line(line: &Metadata<'_>) -> bool {
     crate::targets::is_ringway(line.target()) && (*line.level() <= Level::INFO || line.target() == SESSION)
 }
 
-pub(super) struct HistoryLayer(pub(super) std::sync::Arc<request_context::FindName>);
+pub(super) struct HistoryLayer(pub(super) Arc<request_context::FindName>);
 
 impl<S: Subscriber> Layer<S> for HistoryLayer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
@@ -102,7 +137,14 @@ impl<S: Subscriber> Layer<S> for HistoryLayer {
         if session.is_none() && !is_failure {
             return;
         }
-        let subject = Subject { session, caller: context.and_then(|context| context.caller()), is_failure };
+        let failure = is_failure.then(|| {
+            let Parties { caller, peer, upstream, .. } = context.map(|it| it.parties()).unwrap_or_default();
+            let text = |name| Some(fields.get(name)?.as_str()?.to_owned());
+            let reason = text("reason").unwrap_or_default();
+            let kind = FailureKind { caller, route: text("route"), reason, tool: text("tool"), upstream };
+            LoggedFailure { kind, peer, repeats: 0 }
+        });
+        let subject = Subject { session, failure };
         let at_ms = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let at_ms = u64::try_from(at_ms).unwrap_or(u64::MAX);
         HISTORY.locked().add(subject, HistoryLine { at_ms, json: json.into() });
@@ -119,6 +161,27 @@ mod tests {
 
     fn about(session: Nonce) -> Subject {
         Subject { session: Some(session), ..Subject::default() }
+    }
+
+    #[test]
+    fn repeat_counts_with_the_most_similar_line() {
+        let kind = |reason: &str, tool: &str| FailureKind {
+            caller: None,
+            route: None,
+            reason: reason.into(),
+            tool: Some(tool.into()),
+            upstream: None,
+        };
+        let mut history = HistoryBuffer { lines: VecDeque::new(), len: 0 };
+        for kind in [kind("slow", "a"), kind("slow", "a"), kind("slow", "b"), kind("broken", "a")] {
+            let failure = Some(LoggedFailure { kind, peer: None, repeats: 0 });
+            history.add(Subject { session: None, failure }, line(""));
+        }
+        for kind in [kind("slow", "a"), kind("slow", "a"), kind("slow", "c"), kind("denied", "a")] {
+            history.count_repeat(&kind);
+        }
+        let repeats = history.lines.iter().flat_map(|(subject, _)| &subject.failure).map(|it| it.repeats);
+        assert_eq!(Vec::from_iter(repeats), [0, 2, 1, 0]);
     }
 
     #[test]

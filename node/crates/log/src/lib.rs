@@ -13,7 +13,9 @@ mod targets;
 mod timers;
 
 pub use audit::{AuditLine, AuditTrail};
-pub use history::{FAILURE, SESSION, failure_history, session_history};
+pub use history::{
+    FAILURE, FailureKind, LoggedFailure, SESSION, count_unlogged_failure, failure_history, session_history,
+};
 pub use logging::{change_logging, dropped_lines, flush_log, print_stderr, start_logging};
 pub use repeats::repeating_warnings;
 pub use request_context::RequestContext;

@@ -34,8 +34,6 @@ tokio::task_local! {
 pub struct RequestContext {
     /// The client's address, looking through trusted proxies.
     pub client: Option<IpAddr>,
-    /// Whether the entry node wants to know which upstream responded.
-    pub wants_upstream: bool,
     fields: Mutex<RequestFields>,
 }
 
@@ -62,6 +60,8 @@ struct RequestFields {
 #[derive(Default)]
 pub struct Parties {
     pub caller: Option<Principal>,
+    /// The merged route through which the request came.
+    pub via: Option<Arc<Route>>,
     pub peer: Option<Tag>,
     pub upstream: Option<Arc<str>>,
 }
@@ -73,8 +73,8 @@ impl fmt::Debug for RequestContext {
 }
 
 impl RequestContext {
-    pub fn new(client: Option<IpAddr>, wants_upstream: bool) -> Self {
-        Self { client, wants_upstream, ..Self::default() }
+    pub fn new(client: Option<IpAddr>) -> Self {
+        Self { client, ..Self::default() }
     }
 
     /// Sets the request's route, and the session id from its headers.
@@ -122,13 +122,14 @@ impl RequestContext {
         self.fields.locked().session().map(str::to_owned)
     }
 
-    pub fn upstream(&self) -> Option<String> {
-        self.fields.locked().upstream.as_ref().map(ToString::to_string)
-    }
-
     pub fn parties(&self) -> Parties {
         let fields = self.fields.locked();
-        Parties { caller: fields.caller, peer: fields.peer, upstream: fields.upstream.clone() }
+        Parties {
+            caller: fields.caller,
+            via: fields.via.clone(),
+            peer: fields.peer,
+            upstream: fields.upstream.clone(),
+        }
     }
 
     /// Adds the client, the session and the upstream, as far as they are known.
@@ -236,6 +237,12 @@ pub fn release_message() {
 #[inline]
 pub fn set_peer(peer: Option<Tag>) {
     update(|fields| fields.peer = peer);
+}
+
+/// Returns the upstream that the current request was last sent to.
+#[inline]
+pub fn upstream() -> Option<Arc<str>> {
+    CURRENT.try_with(|context| context.fields.locked().upstream.clone()).ok()?
 }
 
 /// Records the upstream that the current request is sent to.

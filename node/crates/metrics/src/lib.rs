@@ -2,6 +2,7 @@
 //!
 //! [`schema`] lists all of them.
 
+pub mod call_history;
 mod deaths;
 mod histograms;
 mod labels;

@@ -331,7 +331,7 @@ mod tests {
         metrics.add_backup_metrics();
         let metrics = Arc::new(metrics);
         let route = || "/x".to_owned();
-        drop(RequestCounters::new(&metrics, [("/x", true)]));
+        drop(RequestCounters::new(&metrics, ["/x"]));
         metrics.tool_calls.register("/x", "echo");
         metrics.sessions_not_found.get_or_create(&WhyLabels { why: "forged" }).inc();
         metrics.forwards.get_or_create(&ForwardLabels { peer: "b".into(), outcome: "answered" }).inc();

@@ -91,12 +91,22 @@ pub fn current_minute() -> u32 {
     (std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() / 60) as u32
 }
 
+/// Returns the index of a duration among the [`BUCKETS`].
+pub(crate) fn bucket_of(took: Duration) -> u8 {
+    let micros = u32::try_from(took.as_micros()).unwrap_or(u32::MAX).max(8);
+    let power = micros.ilog2();
+    let quarter = (micros >> (power - 2)) % 4;
+    (4 * power + quarter) as u8
+}
+
+pub(crate) fn middle_us(bucket: u8) -> u32 {
+    let eighth = (1u32 << (bucket / 4)) / 8;
+    eighth * u32::from(9 + 2 * (bucket % 4))
+}
+
 impl RouteTotals {
     pub(crate) fn count_call(&self, took: Duration, is_error: bool) {
-        let micros = u32::try_from(took.as_micros()).unwrap_or(u32::MAX).max(8);
-        let power = micros.ilog2();
-        let quarter = (micros >> (power - 2)) % 4;
-        self.durations[(4 * power + quarter) as usize].fetch_add(1, Relaxed);
+        self.durations[usize::from(bucket_of(took))].fetch_add(1, Relaxed);
         if is_error {
             self.errors.fetch_add(1, Relaxed);
         }
@@ -108,9 +118,8 @@ impl RouteTotals {
 
     fn calls_since(&self, earlier: &RouteCalls) -> RouteCalls {
         let mut durations = BTreeMap::new();
-        for (bucket, total) in (0u32..).zip(&self.durations) {
-            let eighth = (1u32 << (bucket / 4)) / 8;
-            let middle_us = eighth * (9 + 2 * (bucket % 4));
+        for (bucket, total) in (0..).zip(&self.durations) {
+            let middle_us = middle_us(bucket);
             let count = total.load(Relaxed) - earlier.durations.get(&middle_us).unwrap_or(&0);
             if count > 0 {
                 durations.insert(middle_us, count);

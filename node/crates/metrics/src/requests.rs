@@ -55,8 +55,6 @@ struct RouteCounters {
     /// The counters of answered requests, indexed by the number of hops.
     answered: [Counter; 2],
     totals: Arc<RouteTotals>,
-    /// A plain HTTP route has no tool calls, so each request counts as a call.
-    is_plain: bool,
 }
 
 impl Metrics {
@@ -67,9 +65,9 @@ impl Metrics {
 }
 
 impl RequestCounters {
-    /// Takes each route's path, and whether the route speaks MCP.
-    pub fn new<'a>(metrics: &Arc<Metrics>, routes: impl IntoIterator<Item = (&'a str, bool)>) -> Self {
-        let answered = |(path, speaks_mcp): (&str, bool)| {
+    /// Takes each route's path.
+    pub fn new<'a>(metrics: &Arc<Metrics>, routes: impl IntoIterator<Item = &'a str>) -> Self {
+        let answered = |path: &str| {
             let count = |hops| {
                 let labels = RequestLabels { route: path.to_owned(), outcome: ANSWERED, hops };
                 metrics.requests.get_or_create(&labels)
@@ -78,13 +76,19 @@ impl RequestCounters {
                 path: path.to_owned(),
                 answered: HOPS.map(count),
                 totals: metrics.tool_calls.recent.totals(path),
-                is_plain: !speaks_mcp,
             }
         };
         let seconds = ServedBy::ALL.map(|served_by| {
             metrics.request_seconds.get_or_create_owned(&WayLabels { way: served_by.as_str() })
         });
         Self { metrics: metrics.clone(), routes: routes.into_iter().map(answered).collect(), seconds }
+    }
+
+    /// Counts a request of a plain HTTP route as a call, since such a route has no tools.
+    pub fn count_plain_call(&self, route: usize, took: Duration, has_failed: bool) {
+        if let Some(route) = self.routes.get(route) {
+            route.totals.count_call(took, has_failed);
+        }
     }
 
     /// Counts a request; `route` is its index in the configuration.
@@ -99,10 +103,6 @@ impl RequestCounters {
     ) {
         let route = route.and_then(|index| self.routes.get(index));
         let hops = usize::from(was_forwarded);
-        if let Some(route) = route.filter(|route| route.is_plain) {
-            route.totals.count_call(took, outcome != ANSWERED);
-        }
-
         match route {
             Some(route) if outcome == ANSWERED => drop(route.answered[hops].inc()),
             Some(_) | None => {
@@ -125,7 +125,7 @@ mod tests {
 
     fn requests() -> (Arc<Metrics>, RequestCounters) {
         let metrics = Arc::new(Metrics::new());
-        let requests = RequestCounters::new(&metrics, [("/x", true)]);
+        let requests = RequestCounters::new(&metrics, ["/x"]);
         (metrics, requests)
     }
 

@@ -1,6 +1,7 @@
 //! Counts calls by tool. Clients can invent tool names, so a name gets its own series only once a server has listed the
 //! tool or accepted a call of it, up to [`TOOLS_MAX`] per route. All other names share one label.
 
+use super::call_history::CallHistory;
 use super::histograms::{Histograms, coarse_histogram};
 use super::labels::{ToolCallLabels, ToolLabels};
 use super::recent_calls::{RecentCalls, RouteTotals};
@@ -49,6 +50,10 @@ impl CallOutcome {
         Self::InputRequired,
     ];
 
+    pub fn is_error(self) -> bool {
+        matches!(self, Self::ToolError | Self::Error | Self::Unanswered)
+    }
+
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Success => "success",
@@ -66,6 +71,7 @@ impl CallOutcome {
 #[debug("ToolCalls(..)")]
 pub struct ToolCalls {
     pub recent: RecentCalls,
+    pub history: CallHistory,
     pub(super) calls: RouteFamily<ToolCallLabels>,
     pub(super) seconds: Histograms<ToolLabels>,
     /// The series of each tool, by route and tool name.
@@ -83,6 +89,7 @@ impl Default for ToolCalls {
     fn default() -> Self {
         Self {
             recent: RecentCalls::default(),
+            history: CallHistory::default(),
             calls: RouteFamily::default(),
             seconds: Family::new_with_constructor(coarse_histogram),
             series_by_route: RwLock::default(),
@@ -95,12 +102,10 @@ impl ToolCalls {
     pub fn count(&self, route: &str, tool: &str, outcome: CallOutcome, took: Duration) {
         let is_real =
             matches!(outcome, CallOutcome::Success | CallOutcome::Task | CallOutcome::InputRequired);
-        let is_error =
-            matches!(outcome, CallOutcome::ToolError | CallOutcome::Error | CallOutcome::Unanswered);
         let count = |series: &ToolSeries| {
             series.outcomes[outcome as usize].inc();
             series.seconds.observe(took.as_secs_f64());
-            series.route_totals.count_call(took, is_error);
+            series.route_totals.count_call(took, outcome.is_error());
         };
         if self.with_series(route, tool, count) {
             return;

@@ -258,7 +258,7 @@ async fn read_response(
         return Ok(ForwardOutcome::Refused(frame.read()?));
     }
     let mut head = frame.read::<wire::ForwardResponseHead<'_>>()?;
-    let upstream = head.upstream.take().map(Arc::from);
+    let upstream = head.upstream.take();
     let status = StatusCode::from_u16(head.status).unwrap_or(StatusCode::BAD_GATEWAY);
     let headers = Headers::from_unchecked(&head.headers);
     let body = reader.into_guarded_body(head.is_body_ready, permit).await;

@@ -146,6 +146,7 @@ impl FrameWriter {
                 }
                 Some(Err(BodyError::Moved)) => return self.reset(StreamCode::Leaving),
                 Some(Err(BodyError::Displaced)) => return self.reset(StreamCode::Displaced),
+                Some(Err(BodyError::Withdrawn)) => return self.reset(StreamCode::Withdrawn),
                 Some(Err(_)) => return,
                 None => return self.finish(),
             }
@@ -335,6 +336,8 @@ fn body_error(error: ReadError) -> BodyError {
         BodyError::Client
     } else if is_reset(StreamCode::Displaced) {
         BodyError::Displaced
+    } else if is_reset(StreamCode::Withdrawn) {
+        BodyError::Withdrawn
     } else {
         BodyError::Hop
     }

@@ -39,7 +39,7 @@ pub(super) async fn look_up(admin: &Admin, key: &str) -> Option<Value> {
     };
     Some(json!({
         "key": key, "kind": "key", "valid": true, "home": successors.first(), "successors": successors,
-        "owner": node.as_ref().or(successors.first()), "epoch": null, "route": route, "upstream": upstream,
+        "owner": node.as_ref().or(successors.first()), "epoch": null, "route": route, "upstream": upstream, "replica": upstream,
         "state": state, "position": position.fraction(), "why": why,
     }))
 }

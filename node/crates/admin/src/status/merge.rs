@@ -64,8 +64,10 @@ pub(super) fn describe_failures(problem: &mut Problem) {
     };
     let noun = if *count == 1 { "request" } else { "requests" };
     let when = if *ongoing { ", and none has succeeded since" } else { " in the last minute" };
-    let more = if *ongoing && *count >= KEPT_PER_CALLER_MAX as u64 { " or more" } else { "" };
-    problem.cause = format!("{count}{more} {noun}{whose} failed{when} ({reason}): {}", problem.cause);
+    // Only a caller's latest failures are kept here. `ringway failures` has their number.
+    let is_capped = *ongoing && *count >= KEPT_PER_CALLER_MAX as u64;
+    let amount = if is_capped { "many".to_owned() } else { count.to_string() };
+    problem.cause = format!("{amount} {noun}{whose} failed{when} ({reason}): {}", problem.cause);
 }
 
 fn explains(cause: &Problem, effect: &Problem) -> bool {

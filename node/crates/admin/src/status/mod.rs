@@ -10,11 +10,13 @@ mod conditions;
 mod files;
 mod homes;
 mod host_files;
+mod links;
 mod merge;
 mod nodes;
 mod offers;
 mod outcomes;
 mod path_sample;
+mod plain_clients;
 mod probes;
 mod problem;
 mod restart;
@@ -25,6 +27,7 @@ mod service;
 mod storage;
 mod survival;
 
+pub use links::Echo;
 pub(super) use nodes::has_missing_seeds;
 pub use probes::StatusProbes;
 pub use restart::RestartCheck;
@@ -33,6 +36,7 @@ use super::node_queries::GetStatus;
 use super::{Admin, callers, membership};
 use clues::Clues;
 use host_files::HostFiles;
+use links::EchoResults;
 use outcomes::{Findings, Outcomes};
 use problem::{Kind, Problems};
 use proto::id::{NodeName, Principal};
@@ -42,13 +46,16 @@ use ringway_config::Route;
 use ringway_config::on_all_interfaces;
 use ringway_gateway::backends::quorum::ExternalRoutes;
 use ringway_gateway::failures::RouteAttempts;
+use ringway_gateway::front::PlainUse;
 use ringway_gateway::sessions::secret_use::SecretUse;
 use ringway_metrics::ProblemLabels;
 use ringway_text::join_list;
 use secrets::SecretReports;
 use serde::{Deserialize, Serialize};
+use servers::StartErrors;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use survival::Links;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -69,13 +76,22 @@ pub struct NodeStatus {
     sandbox_gaps: Option<String>,
     /// The routes whose commands are not known to start yet.
     pending_routes: Vec<String>,
+    /// Why the last start of each route's command has failed.
+    start_errors: StartErrors,
+    echoes: EchoResults,
+    plain_use: Option<PlainUse>,
 }
 
-/// Returns [this node's list](of_node), with the files and secrets that only a comparison of all nodes can judge.
+/// Returns [this node's list](of_node), with the files, secrets and links that only a comparison of all nodes can judge.
 pub(super) async fn for_comparison(admin: &Admin) -> NodeStatus {
-    let (mut status, host_files, secrets) =
-        tokio::join!(of_node(admin), host_files::survey(admin), admin.sessions.directory.count_secret_use());
+    let (mut status, host_files, secrets, echoes) = tokio::join!(
+        of_node(admin),
+        host_files::survey(admin),
+        admin.sessions.directory.count_secret_use(),
+        admin.probes.links.run(admin),
+    );
     status.secrets = Some(secrets);
+    status.echoes = echoes;
     match host_files {
         Some(host_files) => status.host_files = host_files,
         None => host_files::report_unfinished(&mut status.problems),
@@ -116,6 +132,7 @@ async fn complete(admin: &Admin, mut problems: Problems) -> NodeStatus {
         admin.offsite.as_ref().map(|offsite| storage::check_backup(offsite, &admin.metrics, &mut problems));
     let routes = admin.backends.served_routes();
     let pending = routes.iter().filter(|route| admin.host.probes.is_pending(route));
+    let start_error = |route: &Arc<Route>| Some((route.path.clone(), admin.host.probes.failure(route)?));
     let has_sandbox = routes.iter().any(|route| route.is_sandboxed());
     NodeStatus {
         problems: probes::check_descriptors().unwrap_or(problems).0,
@@ -131,6 +148,9 @@ async fn complete(admin: &Admin, mut problems: Problems) -> NodeStatus {
         secrets: None,
         sandbox_gaps: has_sandbox.then(ringway_config::sandbox_gaps).flatten(),
         pending_routes: pending.map(|route| route.path.clone()).collect(),
+        start_errors: routes.iter().filter_map(start_error).collect(),
+        echoes: EchoResults::new(),
+        plain_use: admin.plain_clients.as_ref().map(|clients| clients.report()),
     }
 }
 
@@ -150,6 +170,10 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
     let mut without_quorum = Vec::new();
     let mut all_files = Vec::new();
     let mut all_pending = BTreeSet::new();
+    let mut all_start_errors = BTreeMap::new();
+    let mut all_echoes = BTreeMap::new();
+    let mut all_plain_use = Vec::new();
+    let mut restart_doubts = BTreeMap::new();
     let mut nodes_by_gaps = BTreeMap::<String, Vec<String>>::new();
     let mut all_secrets = SecretReports::new(&unreachable, admin.cluster.topology().succession.digest());
     for (node, status) in answers {
@@ -165,7 +189,16 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
             secrets,
             sandbox_gaps,
             pending_routes,
+            start_errors,
+            echoes,
+            plain_use,
         } = status;
+        restart_doubts.extend(
+            servers::doubt_restart(&pending_routes, &problems, &start_errors).map(|why| (node.clone(), why)),
+        );
+        all_start_errors.insert(node.to_string(), start_errors);
+        all_echoes.insert(node.to_string(), echoes);
+        all_plain_use.extend(plain_use.map(|plain_use| (node.to_string(), plain_use)));
         all_pending.extend(pending_routes);
         if let Some(gaps) = sandbox_gaps {
             nodes_by_gaps.entry(gaps).or_default().push(node.to_string());
@@ -198,6 +231,8 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
     let Findings { problems: mut all, notes } = outcomes.check();
     all.0.extend(reported);
     host_files::check(&all_files, &mut all);
+    links::check(&all_echoes, &mut all);
+    servers::rule_out_copies(&mut all.0, &all_start_errors);
 
     let is_member = |merged: &str, member: &str| {
         routes.iter().any(|route| route.path == merged && route.members.iter().any(|it| it.route == member))
@@ -217,13 +252,15 @@ pub(super) async fn of_cluster(admin: &Admin) -> Status {
         merge::describe_failures(problem);
         clues::mention(problem, &all_clues, is_member);
     }
-    let survival = survival::compute(admin.cluster.topology().view.nodes(), all_links, &problems);
+    let survival =
+        survival::compute(admin.cluster.topology().view.nodes(), all_links, &problems, &restart_doubts);
     let other_secrets = all_secrets.other_secrets();
     let mut sentences = vec![summarize(&list, &problems, &survival, &without_quorum)];
     if !all_pending.is_empty() {
         sentences.push(format!("Still installing or starting: {}.", ringway_text::join_list(all_pending)));
     }
     sentences.extend(notes);
+    sentences.extend(plain_clients::describe(&all_plain_use));
     for (gaps, nodes) in nodes_by_gaps {
         sentences.push(format!(
             "At {}, the sandbox does not separate users' {gaps}.",
@@ -247,10 +284,10 @@ async fn quote_examples(admin: &Admin, problems: &mut [Problem], outcomes: &Outc
     let (mut examples, problems): (Vec<_>, Vec<_>) =
         problems.iter_mut().filter_map(|problem| Some((outcomes.example(problem)?, problem))).unzip();
     crate::failures::add_stderr(admin, &mut examples).await;
-    for (problem, FailedRequest { tool, mut stderr, .. }) in problems.into_iter().zip(examples) {
+    for (problem, FailedRequest { attribution, mut stderr, .. }) in problems.into_iter().zip(examples) {
         // A run's cause has these already.
         if problem.failures.as_ref().is_some_and(|total| !total.ongoing) {
-            problem.cause.extend(tool.map(|tool| format!("; the latest request was {tool}")));
+            problem.cause.extend(attribution.tool.map(|tool| format!("; the latest request was {tool}")));
             let owner = outcomes.sole_owner(problem);
             problem.cause.extend(owner.map(|node| format!("; only requests that {node} serves have failed")));
         }

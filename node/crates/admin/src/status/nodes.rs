@@ -16,7 +16,9 @@ use std::collections::BTreeSet;
 const ONE_AT_A_TIME: &str = "restart no other node meanwhile";
 
 /// A node's problems, each with the other problems that it causes at that node.
-const EFFECTS: [(Kind, &[Kind]); 6] = [
+const EFFECTS: [(Kind, &[Kind]); 7] = [
+    // The node's report has not passed the link.
+    (Kind::LinkStalled, &[Kind::NodeSilent]),
     (Kind::NodeParked, &[Kind::PortUnreachable]),
     (Kind::NodeSilent, &[Kind::PortUnreachable]),
     (Kind::NodeOverloaded, &[Kind::PortUnreachable]),
@@ -32,7 +34,8 @@ pub(super) fn explains(cause: &Problem, effect: &Problem) -> bool {
     if let Some(failures) = &effect.failures {
         // These requests fail at whichever node they have entered.
         let lacks_owner = failures.reason == FailureReason::OwnerUnreachable.word();
-        return lacks_owner && (Kind::NodeParked.is(cause) || Kind::NodeSilent.is(cause));
+        return lacks_owner
+            && [Kind::NodeParked, Kind::NodeSilent, Kind::LinkStalled].iter().any(|kind| kind.is(cause));
     }
 
     let is_effect =
@@ -68,6 +71,7 @@ pub(super) fn check(admin: &Admin, list: &NodeList, problems: &mut Problems) {
 
     let mut dead = dead_nodes(admin);
     dead.retain(|name| !admin.cluster.join_status().borrow().is_running(name));
+    check_returning_nodes(admin, list, problems);
     check_absent_nodes(admin, list, &dead, problems);
     if admin.cluster.phase() == Phase::Active {
         check_seeds(list, dead.is_empty() && has_missing_seeds(admin), problems);
@@ -82,12 +86,30 @@ fn dead_nodes(admin: &Admin) -> Vec<NodeName> {
     BTreeSet::from_iter(names).into_iter().collect()
 }
 
+/// A node that has started again is no longer dead, but can report itself only once it is in the view.
+fn check_returning_nodes(admin: &Admin, list: &NodeList, problems: &mut Problems) {
+    let is_in_view =
+        |name: &NodeName| list.nodes.iter().any(|it| it.name == name.as_str() && it.phase != "dead");
+    for name in dead_nodes(admin) {
+        if admin.cluster.join_status().borrow().is_running(&name) && !is_in_view(&name) {
+            let remedy = format!("if this lasts, see that node's log; {ONE_AT_A_TIME}");
+            problems.add(Kind::NodeUnready, "the node runs again, but has not joined yet", remedy).nodes =
+                vec![name.to_string()];
+        }
+    }
+}
+
 fn check_own_node(admin: &Admin, problems: &mut Problems) {
     let unproven = admin.commands.unproven_routes();
     match (health::explain_unready(admin), admin.cluster.phase()) {
         (Some(_), Phase::Draining | Phase::Dead) => {
             let remedy = format!("wait until the node has exited; {ONE_AT_A_TIME}");
             problems.add(Kind::NodeDraining, "the node is handing over its sessions", remedy);
+        }
+        // A node that has just started, or has new witnesses, needs a round trip for its lease.
+        (_, Phase::Active) if !admin.cluster.is_leased() && !admin.cluster.is_parked() => {
+            let cause = "the node waits for the other nodes to confirm its lease";
+            problems.add(Kind::NodeUnready, cause, format!("wait a moment; {ONE_AT_A_TIME}"));
         }
         (_, phase)
             if (phase == Phase::Active && !admin.cluster.is_leased()) || admin.cluster.awaits_admission() =>

@@ -5,7 +5,7 @@ use super::problem::{Kind, Problems};
 use super::runs::{self, MISTAKES, Place, Run};
 use proto::id::{Principal, RouteId, Tag};
 use proto::wire::Ms;
-use ringway_admin_api::{FailedRequest, FailureTotal, Problem};
+use ringway_admin_api::{Attribution, FailedRequest, FailureTotal, Problem};
 use ringway_auth::jwt::TOKEN_EXPIRED;
 use ringway_config::{Auth, Route, ServedRoutes};
 use ringway_gateway::failures::{
@@ -231,12 +231,16 @@ impl Outcomes<'_> {
     /// Returns the latest of the failed requests that make up `problem`.
     pub(super) fn example(&self, problem: &Problem) -> Option<FailedRequest> {
         let (.., latest) = self.failures_of(problem).into_iter().min_by_key(|(_, age_ms, _)| *age_ms)?;
-        Some(FailedRequest {
-            at: latest.unix_ms,
-            ms: latest.took_ms,
+        let attribution = Attribution {
             caller: latest.caller.map(|caller| caller.to_string()),
             route: problem.subject.clone(),
             tool: latest.feature.clone(),
+            ..Attribution::default()
+        };
+        Some(FailedRequest {
+            at: latest.unix_ms,
+            ms: latest.took_ms,
+            attribution,
             reason: latest.reason.clone(),
             ..FailedRequest::default()
         })

@@ -1,5 +1,6 @@
 //! The checks that connect to other nodes' ports.
 
+use super::links::LinkProbes;
 use super::problem::{Kind, Problems};
 use crate::Admin;
 use crate::timers::PROBE_TIMEOUT;
@@ -10,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 const PROBED_PEERS: usize = 2;
 
@@ -20,6 +21,9 @@ pub struct StatusProbes {
     has_reached_a_port: AtomicBool,
     /// Locked while the [host's files](super::host_files) are read, so that a hanging mount holds only one thread.
     pub(super) reading_files: Arc<Mutex<()>>,
+    /// When the last probes of the replicas have ended. Locked while they run.
+    pub(crate) replicas_probed_at: Arc<Mutex<Option<Instant>>>,
+    pub(super) links: LinkProbes,
 }
 
 impl StatusProbes {

@@ -5,7 +5,9 @@ use crate::timers::{CERTIFICATE_NOTICE, PROBE_TIMEOUT};
 use anyhow::{Context, anyhow};
 use ringway_admin_api::Problem;
 use ringway_auth::NODE_KEY_FILE_CHECKS;
+use ringway_backup::Repository;
 use ringway_config::{self as config, AuditTarget, Config, FixedSetting, Flags, OwnAddress};
+use ringway_gateway::callers::blocks;
 use ringway_gateway::timers::STATUS_INTERVAL;
 use ringway_host::Host;
 use ringway_lifecycle::reload::{self, ConfigSource};
@@ -26,6 +28,8 @@ type Obstacle = (String, anyhow::Error);
 
 pub struct RestartCheck {
     host: Arc<Host>,
+    /// The path by which this process was started.
+    program: Option<PathBuf>,
     file: Option<PathBuf>,
     flags: Flags,
     fixed: Vec<FixedSetting>,
@@ -40,6 +44,7 @@ impl RestartCheck {
     pub fn new(config: &Config, source: &ConfigSource, peer_port: u16, host: Arc<Host>) -> Arc<Self> {
         Arc::new(Self {
             host,
+            program: started_program(),
             file: source.file.as_ref().and_then(|file| file.paths().next()).map(Into::into),
             flags: source.flags.clone(),
             fixed: config.fixed_settings(),
@@ -129,6 +134,13 @@ impl RestartCheck {
         check_state_dir(config).map_err(blame(STATE_DIR))?;
         check_audit_file(config).map_err(blame("audit"))?;
         self.check_addresses(config).map_err(blame("address"))?;
+        if let Some(settings) = &config.backup {
+            Repository::new(settings).map_err(|error| blame("backup")(error.into()))?;
+        }
+        if !has_condition(STATE_DIR) {
+            blocks::read_file(&blocks::file_of(config)).map_err(blame(STATE_DIR))?;
+        }
+        self.check_program().map_err(blame("program"))?;
         for route in &config.routes {
             let Some(command) = route.command() else { continue };
             let installed = self.host.children.packages.program_file(command);
@@ -140,6 +152,13 @@ impl RestartCheck {
             }
         }
         Ok(())
+    }
+
+    /// An upgrade replaces the file, which is fine. A supervisor can't start what has been removed.
+    fn check_program(&self) -> anyhow::Result<()> {
+        let Some(program) = &self.program else { return Ok(()) };
+        nix::unistd::access(program, nix::unistd::AccessFlags::X_OK)
+            .with_context(|| format!("the node's own program {}", program.display()))
     }
 
     fn check_addresses(&self, config: &Config) -> anyhow::Result<()> {
@@ -160,6 +179,17 @@ impl RestartCheck {
         }
         Ok(())
     }
+}
+
+/// Unlike `current_exe`, keeps a symbolic link, which an upgrade may point elsewhere.
+fn started_program() -> Option<PathBuf> {
+    let name = PathBuf::from(std::env::args_os().next()?);
+    let candidates = if name.components().count() > 1 {
+        vec![name]
+    } else {
+        std::env::split_paths(&std::env::var_os("PATH")?).map(|dir| dir.join(&name)).collect()
+    };
+    std::path::absolute(candidates.into_iter().find(|path| path.is_file())?).ok()
 }
 
 /// Makes one problem of a restart that would fail, and of a problem with the same cause.

@@ -11,6 +11,7 @@ use ringway_gateway::backends::{Obstacle, RetiredUpstream, ServerCondition};
 use ringway_gateway::checks::can_check;
 use ringway_gateway::failures::FailureReason;
 use ringway_gateway::timers::FAILURE_WINDOW;
+use std::collections::BTreeMap;
 use tokio::time::timeout;
 
 const REPAIR_COMMAND: &str = "repair the route's command or its settings";
@@ -19,12 +20,47 @@ const REPAIR_SERVER: &str =
 const REPAIR_NAME: &str = "repair the name's DNS record or these nodes' resolver, or correct the route's upstream; \
     a headless Service needs a ready pod";
 
+/// Why the last start of each route's command has failed at one node, by the route's path.
+pub(super) type StartErrors = BTreeMap<String, String>;
+
 pub(super) async fn check(admin: &Admin, routes: &[&Route], problems: &mut Problems) {
     let lacks_file = |route: &Route| {
         problems.0.iter().any(|it| Kind::RestartWouldFail.is(it) && it.subject.as_ref() == Some(&route.path))
     };
     let found = join_all(routes.iter().map(|route| check_replicas(admin, route, lacks_file(route)))).await;
     problems.0.extend(found.into_iter().flat_map(|of_route| of_route.0));
+}
+
+/// A command that fails beside its running copy may only collide with that copy. A node that has the same error without a
+/// copy rules that out, and its problem replaces the other node's. `errors` has those of each node.
+pub(super) fn rule_out_copies(problems: &mut [Problem], errors: &BTreeMap<String, StartErrors>) {
+    let error_of = |problem: &Problem| errors.get(problem.nodes.first()?)?.get(problem.subject.as_ref()?);
+    let outages = Vec::from_iter(problems.iter().filter(|problem| Kind::RouteDown.is(problem)).cloned());
+    for problem in problems.iter_mut().filter(|problem| Kind::ServerFailing.is(problem)) {
+        let Some(error) = error_of(problem) else { continue };
+        let is_same =
+            |outage: &&Problem| outage.subject == problem.subject && error_of(outage) == Some(error);
+        if let Some(outage) = outages.iter().find(is_same) {
+            *problem = Problem { nodes: problem.nodes.clone(), ..outage.clone() };
+        }
+    }
+}
+
+/// Returns why a node may not get its running servers back after a restart. `problems` are that node's.
+pub(super) fn doubt_restart(
+    pending: &[String],
+    problems: &[Problem],
+    errors: &StartErrors,
+) -> Option<String> {
+    let mut beside_copies = problems.iter().filter(|problem| Kind::ServerFailing.is(problem));
+    if let Some(route) =
+        beside_copies.find_map(|it| it.subject.as_ref().filter(|route| errors.contains_key(*route)))
+    {
+        return Some(format!(
+            "the command of {route} fails to start there, and only earlier servers still run"
+        ));
+    }
+    Some(format!("the command of {} has not started there yet", pending.first()?))
 }
 
 /// Makes one problem of a command that fails beside its running copies, and of the requests that fail as a result. That
@@ -108,4 +144,35 @@ fn is_past(admin: &Admin, route: &Route, report: &ReplicaReport) -> bool {
 fn undo(RetiredUpstream { url, address, .. }: &RetiredUpstream) -> String {
     let address = address.map(|address| format!(" --address {address}")).unwrap_or_default();
     format!("run `ringway retire {url}{address} --undo`, or add a server to the route's upstream")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn same_error_without_a_copy_rules_the_copy_out() {
+        let mut problems = Problems::default();
+        let mut errors = BTreeMap::new();
+        for (node, kind, error) in [
+            ("a", Kind::ServerFailing, "syntax error"),
+            ("b", Kind::ServerFailing, "port in use"),
+            ("c", Kind::RouteDown, "syntax error"),
+        ] {
+            let problem = problems.add(kind, error, format!("remedy of {node}"));
+            problem.subject = Some("/mcp".to_owned());
+            problem.nodes = vec![node.to_owned()];
+            errors.insert(node.to_owned(), StartErrors::from([("/mcp".to_owned(), error.to_owned())]));
+        }
+        assert!(doubt_restart(&[], &problems.0[..1], &errors["a"]).is_some());
+        assert!(doubt_restart(&[], &problems.0[2..], &errors["c"]).is_none());
+
+        rule_out_copies(&mut problems.0, &errors);
+        let found =
+            Vec::from_iter(problems.0.iter().map(|it| format!("{} {} {}", it.nodes[0], it.kind, it.remedy)));
+        assert_eq!(
+            found,
+            ["a route_down remedy of c", "b server_failing remedy of b", "c route_down remedy of c"]
+        );
+    }
 }

@@ -30,8 +30,9 @@ const BLOCK_RESTART: [Kind; 7] = [
     Kind::SeedUnusable,
 ];
 /// Problems of a node that the other nodes must wait for.
-const BLOCK_PEERS: [Kind; 7] = [
+const BLOCK_PEERS: [Kind; 8] = [
     Kind::NodeParked,
+    Kind::LinkStalled,
     Kind::NodeSilent,
     Kind::NodeDead,
     Kind::NodeUnready,
@@ -73,11 +74,13 @@ pub(super) fn relayed_peers(admin: &Admin) -> Vec<NodeInfo> {
     relayed
 }
 
-/// Judges the drain and the loss of each active node. `problems` must name their nodes.
+/// Judges the drain and the loss of each active node. `problems` must name their nodes. `restart_doubts` says why a node
+/// is not known to come back as it is.
 pub(super) fn compute(
     nodes: &[NodeInfo],
     links: BTreeMap<NodeName, Links>,
     problems: &[Problem],
+    restart_doubts: &BTreeMap<NodeName, String>,
 ) -> Survival {
     let reports = Reports::new(nodes, links, problems);
 
@@ -85,7 +88,7 @@ pub(super) fn compute(
     let mut drain_risks = BTreeMap::new();
     for info in &reports.active {
         let name = info.name.to_string();
-        if let Some(risk) = reports.drain_risk(info) {
+        if let Some(risk) = reports.drain_risk(info).or_else(|| restart_doubts.get(&info.name).cloned()) {
             drain_risks.insert(name, risk);
         } else {
             may_drain.push(name);
@@ -232,7 +235,7 @@ mod tests {
         if let Some((kind, names)) = problem {
             problems.add(kind, "", "").nodes = names.chars().map(String::from).collect();
         }
-        compute(&nodes, links.into_iter().collect(), &problems.0).may_drain.concat()
+        compute(&nodes, links.into_iter().collect(), &problems.0, &BTreeMap::new()).may_drain.concat()
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use crate::node_queries::GetBelongings;
 use crate::{Admin, callers};
 use proto::id::{Nonce, Principal};
-use proto::wire::{Phase, SessionReport, StateContent, StateId};
+use proto::wire::{SessionReport, StateContent, StateId};
 use ringway_admin_api::{Belonging, User};
 use ringway_auth::named::is_principal_of;
 use ringway_config::{Auth, redacted};
@@ -21,7 +21,11 @@ impl Inventory {
     pub(super) async fn take(admin: &Admin, caller: Principal) -> Self {
         let mut this = Self {
             caller,
-            user: User { caller: caller.to_string(), ..User::default() },
+            user: User {
+                caller: caller.to_string(),
+                blocked: admin.blocks.is_blocked(caller),
+                ..User::default()
+            },
             sessions: Vec::new(),
             states: Vec::new(),
         };
@@ -49,20 +53,10 @@ impl Inventory {
             this.sessions.push(session);
         }
 
-        // A node that has drained or died may return with its disk.
-        let topology = admin.cluster.topology();
-        let stopped =
-            topology.view.nodes().iter().filter(|info| {
-                info.phase == Phase::Dead && !admin.cluster.forgotten().contains(info.node.tag)
-            });
+        let stopped = crate::membership::stopped_nodes(admin);
         let missed = admin.states.missed_nodes();
         user.absent.extend(
-            stopped
-                .map(|info| &info.name)
-                .chain(&missed)
-                .chain(&silent)
-                .chain(&page.unreachable)
-                .map(ToString::to_string),
+            stopped.iter().chain(&missed).chain(&silent).chain(&page.unreachable).map(ToString::to_string),
         );
         if user.absent.is_empty() && crate::status::has_missing_seeds(admin) {
             user.absent.push("the node of a seed that `ringway members` shows".to_owned());

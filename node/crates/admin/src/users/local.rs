@@ -19,7 +19,8 @@ pub(crate) fn callers_named(admin: &Admin, name: &str) -> BTreeSet<Principal> {
         .flat_map(|list| list(&admin.states))
         .filter(is_named)
         .filter_map(|label| label.caller);
-    of_states.chain(admin.callers.names.named(name)).collect()
+    let blocked = admin.blocks.list().into_iter().filter(|block| block.name.as_deref() == Some(name));
+    of_states.chain(admin.callers.names.named(name)).chain(blocked.map(|block| block.caller)).collect()
 }
 
 /// Returns the caller's servers, homes and keys, or `None` if the homes can't be listed.

@@ -6,14 +6,14 @@ pub(super) mod local;
 use super::node_queries::{DeleteHomes, FindCallersNamed, StopServers};
 use super::respond::{error_response, ok_response};
 use super::state::{deletion, names};
-use super::{Admin, callers};
+use super::{Admin, blocks, callers};
 use crate::timers::REMOVAL_TIMEOUT;
 use futures_util::future::join_all;
 use hyper::{Method, StatusCode};
 use inventory::Inventory;
 use proto::id::{Nonce, Principal};
 use ringway_accounts::{AccountKey, Actor, AtVendor};
-use ringway_admin_api::Removal;
+use ringway_admin_api::{BlockChange, Removal};
 use ringway_auth::named::principals_for_name;
 use ringway_cluster::queries::Wait;
 use ringway_gateway::cluster_queries::groups::group_sessions;
@@ -45,15 +45,20 @@ pub(super) async fn list_users(admin: &Admin) -> Value {
 
 /// Returns the callers that `name` can mean: a key's name, a token's subject or alias, or a caller's hash.
 pub(super) async fn candidates(admin: &Admin, name: &str) -> BTreeSet<Principal> {
-    let (answers, _silent) = admin.ask_all(FindCallersNamed(name.to_owned())).await.into_parts();
+    let known = known_by_name(admin, name).await;
     let routes = admin.backends.served_routes();
     let derived = routes
         .iter()
         .filter_map(|route| route.auth.as_deref())
         .flat_map(|auth| principals_for_name(auth, name));
-    let all =
-        answers.into_iter().flat_map(|(_, known)| known).chain(derived).chain(callers::parse_hash(name));
+    let all = known.into_iter().chain(derived).chain(callers::parse_hash(name));
     all.filter(|caller| ![Principal::ANYONE, SHARED_CALLER].contains(caller)).collect()
+}
+
+/// Returns the callers that some node knows by this name or alias.
+pub(super) async fn known_by_name(admin: &Admin, name: &str) -> BTreeSet<Principal> {
+    let (answers, _silent) = admin.ask_all(FindCallersNamed(name.to_owned())).await.into_parts();
+    answers.into_iter().flat_map(|(_, known)| known).collect()
 }
 
 /// Shows or removes the user `name`, which is percent-encoded.
@@ -79,7 +84,9 @@ pub(super) async fn handle(admin: &Admin, method: &Method, name: &str) -> Respon
         );
     }
     match known.pop() {
-        Some(inventory) if *method == Method::DELETE => ok_response(&json!(remove(admin, inventory).await)),
+        Some(inventory) if *method == Method::DELETE => {
+            ok_response(&json!(block_and_remove(admin, inventory).await))
+        }
         Some(inventory) => ok_response(&json!(inventory.user)),
         None => {
             let absent = unknown.first().map(|it| &it.user.absent).filter(|absent| !absent.is_empty());
@@ -94,10 +101,20 @@ pub(super) async fn handle(admin: &Admin, method: &Method, name: &str) -> Respon
     }
 }
 
+/// The block keeps the user from creating more. What the user has created until then needs a new inventory.
+async fn block_and_remove(admin: &Admin, Inventory { caller, user, .. }: Inventory) -> Removal {
+    let BlockChange { unsaved, .. } = blocks::set(admin, caller, user.caller_name.clone(), true).await;
+    let mut removal = Removal { before: user, ..Removal::default() };
+    if !unsaved.is_empty() {
+        removal.errors.push(format!("the block is not saved in the state_dir of {}", join_list(unsaved)));
+    }
+    remove(admin, Inventory::take(admin, caller).await, removal).await
+}
+
 /// Sessions end first, because they would restart their servers, and homes go last, because servers write to them. A
 /// second inventory decides the outcome.
-async fn remove(admin: &Admin, Inventory { caller, user, sessions, states }: Inventory) -> Removal {
-    let mut removal = Removal { before: user, ..Removal::default() };
+async fn remove(admin: &Admin, inventory: Inventory, mut removal: Removal) -> Removal {
+    let Inventory { caller, user, sessions, states } = inventory;
     // A merged session would reopen its members.
     let (merged, others): (Vec<_>, Vec<_>) = sessions.iter().partition(|session| !session.members.is_empty());
     for batch in merged.chunks(64).chain(others.chunks(64)) {
@@ -105,7 +122,7 @@ async fn remove(admin: &Admin, Inventory { caller, user, sessions, states }: Inv
             .await;
     }
 
-    for route in removal.before.accounts.iter().filter_map(|account| account.route.as_ref()) {
+    for route in user.accounts.iter().filter_map(|account| account.route.as_ref()) {
         match admin.accounts.disconnect(AccountKey { route: route.clone(), caller }, Actor::Operator).await {
             Ok(AtVendor::Revoked) => {}
             Ok(AtVendor::Irrevocable(why)) => removal

@@ -7,7 +7,7 @@ use super::error::{IssuerFailure, LoginError};
 use super::forms::{LoginForm, OAuthError};
 use super::seal::Sealable;
 use super::{LoginProxy, sha256};
-use crate::caller::{Denied, VerifiedCaller};
+use crate::caller::VerifiedCaller;
 use ringway_http::headers::Headers;
 use ringway_http::response::Response;
 use ringway_runtime::{BoxFuture, boxed};
@@ -73,13 +73,11 @@ impl LoginProxy<'_> {
             let tokens = self.client.request_token(form.token_params(&self.registration())?).await?;
             let field = if self.client.settings.uses_id_token { "id_token" } else { "access_token" };
             let token = tokens.get(field).and_then(|token| token.as_str()).ok_or(IssuerFailure::NoIdToken)?;
-            let why = match self.verifier.identify(token).await {
-                Ok(caller) => return Ok(caller),
-                Err(Denied::BadCredentials(why)) => why,
-                Err(Denied::InsufficientScope) => "The token lacks a scope that the route requires",
-                Err(Denied::KeysUnavailable) => "The issuer's keys are unavailable",
-            };
-            Err(IssuerFailure::InvalidToken(why).into())
+            Ok(self
+                .verifier
+                .identify(token)
+                .await
+                .map_err(|denied| IssuerFailure::InvalidToken(denied.reason()))?)
         })
     }
 }

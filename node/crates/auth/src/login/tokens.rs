@@ -182,7 +182,7 @@ impl LoginProxy<'_> {
             Ok(caller) => caller.identity.valid_until_s,
             Err(Denied::BadCredentials(why)) => return Err(IssuerFailure::InvalidToken(why)),
             // The grant is spent, and each request verifies the token anyway.
-            Err(Denied::KeysUnavailable | Denied::InsufficientScope) => None,
+            Err(Denied::KeysUnavailable | Denied::InsufficientScope | Denied::Blocked(_)) => None,
         };
 
         let access_token = self.seal.seal(&IdToken(id_token.to_owned()));

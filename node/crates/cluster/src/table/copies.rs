@@ -8,6 +8,7 @@ use super::{Confirmations, Entry, Loss, Place, Request, Table, holders};
 use crate::queries::{NoAnswer, Wait};
 use crate::timers::{COPY_RETRY, NODE_QUERY_TIMEOUT};
 use proto::id::NodeRef;
+use proto::wire::Phase;
 use ringway_runtime::{BoxFuture, MutexExt, boxed};
 use std::sync::Arc;
 
@@ -108,6 +109,7 @@ impl<E: Entry> Table<E> {
             }
 
             let mut has_failed = false;
+            let has_joined = cluster.phase() != Phase::Joining;
             let active = Vec::from_iter(cluster.topology().view.active().map(|info| info.node));
             for node in active {
                 if node.tag == incarnation.tag || sources.len() == SOURCES_MAX || sources.contains(&node) {
@@ -120,6 +122,9 @@ impl<E: Entry> Table<E> {
                         has_failed = true
                     }
                 }
+            }
+            if !sources.is_empty() || (has_joined && !has_failed) {
+                let _ = self.first_fetch.set(());
             }
 
             tokio::select! {

@@ -29,7 +29,7 @@ use ringway_runtime::MutexExt;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::{Arc, Mutex, Weak};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, SetOnce, watch};
 
 /// One row of a [`Table`], of less than 128 KiB. A new table sets only the items that have no default.
 pub trait Entry: Clone + Debug + Send + Sync + 'static {
@@ -104,6 +104,7 @@ pub struct Table<E> {
     queues: Mutex<BTreeMap<NodeRef, Queue>>,
     changed: Notify,
     is_active: watch::Sender<bool>,
+    first_fetch: SetOnce<()>,
 }
 
 impl<E: Entry> Table<E> {
@@ -122,6 +123,7 @@ impl<E: Entry> Table<E> {
             queues: Mutex::default(),
             changed: Notify::new(),
             is_active: watch::Sender::new(false),
+            first_fetch: SetOnce::new(),
         })
     }
 
@@ -170,6 +172,11 @@ impl<E: Entry> Table<E> {
     /// Waits until an entry has changed since the last such wait.
     pub async fn changed(&self) {
         self.changed.notified().await;
+    }
+
+    /// Waits until a table that is [everywhere](Place::Everywhere) has a peer's entries, or has found no peer to give them.
+    pub async fn fetched(&self) {
+        self.first_fetch.wait().await;
     }
 
     /// Returns whether the entry is news.

@@ -59,7 +59,10 @@ pub(crate) const NODE: &[Key] = &[
         .restart(|config| list(config.secret_file.iter().map(|file| file.display()))),
     key("tls", Table(TLS), "TLS for clients: the PEM files `cert` and `key`.")
         .see("docs/security.md#tls-for-clients")
-        .restart(|config| list(config.tls.iter().flat_map(|tls| [tls.cert.display(), tls.key.display()]))),
+        .restart(|config| {
+            let files = list(config.tls.iter().flat_map(|tls| [tls.cert.display(), tls.key.display()]));
+            if config.tls_allows_plain { format!("{files} with allow_plain") } else { files }
+        }),
     key("peers_behind_proxy", Boolean, "Whether nodes reach each other through a proxy.")
         .default("`false`")
         .see("docs/deployment.md#through-a-proxy-or-an-ingress")
@@ -197,6 +200,8 @@ pub(super) const VARIABLES: &[Key] = &[
 const TLS: &[Key] = &[
     key("cert", Text, "The PEM file with the certificate chain."),
     key("key", Text, "The PEM file with the certificate's key."),
+    key("allow_plain", Boolean, "Whether the port also serves clients without TLS, while they switch.")
+        .default("`false`"),
 ];
 
 const AUDIT: &[Key] = &[

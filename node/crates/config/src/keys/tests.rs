@@ -160,7 +160,7 @@ fn unknown_key_gets_a_short_hint() {
         ("[[routes]]", "did you mean \"route\"?"),
         ("[[route]]\nidleTimeout = '1s'", "did you mean \"idle_timeout\"?"),
         ("tls.crt = 'a'", "did you mean \"cert\"?"),
-        ("tls.chain = 'a'", "known are cert, key"),
+        ("tls.chain = 'a'", "known are cert, key, allow_plain"),
         ("command = 'a'", "below a [[route]]"),
         ("[[route]]\nmerge = []\nstate = true", "a member's route"),
         ("colour = 1", "list the keys"),

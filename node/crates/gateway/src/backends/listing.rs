@@ -1,17 +1,22 @@
 //! Lists this node's replicas for operators.
 
 use super::routes::Backends;
+use super::sidecar_work::is_sidecar;
+use futures_util::future::join_all;
 use proto::id::{ReplicaPlace, RouteId};
 use proto::wire::{
     LISTED_LEN_MAX, ListUpstreams, ReplicaError, ReplicaKey, ReplicaReport, ReplicaState, StderrLine,
     UpstreamsListed,
 };
+use ringway_cluster::Cluster;
 use ringway_cluster::queries::Responder;
 use ringway_config::Route;
 use ringway_metrics::UpstreamLabels;
+use ringway_os::clock;
 use ringway_text::is_unprintable;
 use ringway_upstream::{LastError, Replica};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 impl Backends {
     /// Returns the replicas of all routes, sorted, with duplicates merged. Duplicates arise if the configuration names
@@ -49,6 +54,22 @@ impl Backends {
 
     pub fn replica_name(&self, route: &Route, place: ReplicaPlace) -> Option<String> {
         Some(self.backend(route).replicas.at_place(place)?.to_string())
+    }
+
+    /// Returns the names of the replicas that only this node reaches. Other hosts have their own under the same names.
+    pub fn sidecar_names(&self, cluster: &Cluster) -> BTreeSet<Arc<str>> {
+        let routes = self.served_routes();
+        let replicas = routes.iter().flat_map(|route| self.backend(route).replicas.all());
+        let sidecars = replicas.filter(|it| it.remote_node().is_none() && is_sidecar(it, cluster));
+        sidecars.map(|replica| replica.name().clone()).collect()
+    }
+
+    /// Connects to the HTTP replicas that count as up, so that an unused one is not shown as up after it has stopped.
+    pub async fn probe_replicas(&self) {
+        let routes = self.served_routes();
+        let mut replicas = Vec::from_iter(routes.iter().flat_map(|route| self.backend(route).replicas.all()));
+        replicas.retain(|it| it.remote_node().is_none() && it.state(clock::now()) == ReplicaState::Up);
+        join_all(replicas.iter().map(|replica| replica.probe())).await;
     }
 
     /// Returns the last stderr lines of a route's children, oldest first.

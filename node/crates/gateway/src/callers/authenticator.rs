@@ -1,5 +1,6 @@
 //! Authenticates the callers of each route by the method that the route configures.
 
+use super::blocks::BlockedCallers;
 use arc_swap::ArcSwap;
 use hyper::header::{HeaderName, HeaderValue};
 use ipnet::IpNet;
@@ -21,6 +22,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Once};
+use tokio::sync::SetOnce;
 use tokio::task::JoinSet;
 
 /// Authenticates the callers of all routes.
@@ -44,6 +46,9 @@ pub struct Authenticator {
 #[derive(Clone, Debug)]
 pub struct AuthContext {
     pub names: Arc<CallerNames>,
+    pub blocked: BlockedCallers,
+    /// Set once `blocked` can be trusted.
+    pub knows_blocks: Arc<SetOnce<()>>,
     pub seal_keys: Arc<ArcSwap<SealKeys>>,
     /// Where issuers' keys are saved; `None` if `state_dir` is unusable.
     pub state_dir: Option<PathBuf>,
@@ -88,6 +93,8 @@ impl Authenticator {
         let keys = SealKeys::new(&[proto::id::DEVELOPMENT_SECRET], "ringway");
         Self::new(AuthContext {
             names: Arc::default(),
+            blocked: tokio::sync::watch::channel(Arc::default()).1,
+            knows_blocks: Arc::new(SetOnce::from(())),
             seal_keys: ArcSwap::from_pointee(keys).into(),
             state_dir: None,
         })
@@ -189,6 +196,12 @@ impl Authenticator {
             },
         };
         self.context.names.remember(known.principal, &known.identity.name, known.identity.alias());
+        if !self.context.knows_blocks.initialized() {
+            Box::pin(self.context.knows_blocks.wait()).await;
+        }
+        if self.is_blocked(known.principal) {
+            return Err(Denied::Blocked(known.principal));
+        }
         Ok(AuthenticatedCaller { caller: Caller::Known(known.principal), identity: Some(known.identity) })
     }
 
@@ -200,6 +213,9 @@ impl Authenticator {
         headers: &Headers,
         principal: Principal,
     ) -> Option<Arc<CallerIdentity>> {
+        if self.is_blocked(principal) {
+            return None;
+        }
         if let AuthMethod::ApiKey(keys, _) = self.routes.get(&route.id)?
             && let Some(known) = keys.find(principal)
         {
@@ -210,6 +226,10 @@ impl Authenticator {
             .ok()
             .filter(|known| known.caller == Caller::Known(principal))?
             .identity
+    }
+
+    fn is_blocked(&self, caller: Principal) -> bool {
+        self.context.blocked.borrow().contains(&caller)
     }
 
     pub fn api_keys(&self, route: &Route) -> Option<&ApiKeys> {

@@ -1,6 +1,7 @@
 //! Tells an open stream when a new request with the stream's credential would be refused.
 
 use crate::callers::authenticator::Authenticator;
+use crate::callers::blocks::BlockedCallers;
 use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue};
 use proto::id::RouteId;
 use ringway_auth::api_keys::ApiKeys;
@@ -30,6 +31,7 @@ struct Grant {
     closed_members: Vec<RouteId>,
     expires_in: Option<Duration>,
     key_changes: Option<watch::Receiver<()>>,
+    blocks: BlockedCallers,
 }
 
 impl LatestAuth {
@@ -70,11 +72,13 @@ impl LatestAuth {
 }
 
 impl StreamCredential {
-    /// Completes when the token expires, the key is revoked, or a reload takes the route or one of its members from
-    /// the caller.
+    /// Completes when the token expires, the key is revoked, the caller is blocked, or a reload takes the route or one of
+    /// its members from the caller.
     pub(crate) async fn ended(mut self) {
         let mut closed_before: Option<Vec<RouteId>> = None;
-        while let Some(Grant { closed_members, expires_in, key_changes }) = Box::pin(self.check()).await {
+        while let Some(Grant { closed_members, expires_in, key_changes, mut blocks }) =
+            Box::pin(self.check()).await
+        {
             if closed_before
                 .is_some_and(|before| closed_members.iter().any(|member| !before.contains(member)))
             {
@@ -83,6 +87,7 @@ impl StreamCredential {
             closed_before = Some(closed_members);
             tokio::select! {
                 Ok(()) = self.latest.changed() => {}
+                Ok(()) = blocks.changed() => {}
                 Some(()) = async { key_changes?.changed().await.ok() } => {}
                 () = tokio::time::sleep(expires_in.unwrap_or_default()), if expires_in.is_some() => {}
                 else => pending().await,
@@ -96,7 +101,9 @@ impl StreamCredential {
         let route = routes.by_id(self.route)?;
         // Subscribe before the check, so that no change is missed.
         let key_changes = auth.api_keys(route).map(ApiKeys::subscribe);
-        let mut grant = Grant { closed_members: Vec::new(), expires_in: None, key_changes };
+        let mut blocks = auth.context.blocked.clone();
+        blocks.mark_unchanged();
+        let mut grant = Grant { closed_members: Vec::new(), expires_in: None, key_changes, blocks };
         let Some(identity) = auth.check(route, &Headers::from_iter(self.header.clone())).await.ok()?.identity
         else {
             return Some(grant);

@@ -184,6 +184,16 @@ impl ClusterQueries {
         (found.map(|(_, entry)| entry.birth), page.unreachable)
     }
 
+    /// Returns what one node reports of a session.
+    pub async fn session_at(&self, node: NodeRef, nonce: Nonce) -> Option<SessionReport> {
+        let listed = if node == self.cluster.me() {
+            self.local_sessions(nonce, 1)
+        } else {
+            self.fetch_sessions(node, nonce, 1).await.ok()?
+        };
+        listed.sessions.into_iter().find(|report| report.nonce == nonce)
+    }
+
     /// Like [`Self::end_session`], and reports the operator's act.
     pub async fn end_for_operator(&self, nonce: Nonce, birth: &Birth) -> Option<EndOutcome> {
         let route = self.backends.route_path(birth.route).unwrap_or_default();
@@ -343,6 +353,7 @@ mod tests {
             protocol: None,
             server: Default::default(),
             members: Vec::new(),
+            replica: None,
         }
     }
 

@@ -225,7 +225,7 @@ impl Attempts {
         }
 
         if !record.watched.is_empty() {
-            let Parties { caller, peer, upstream } = parties();
+            let Parties { caller, peer, upstream, .. } = parties();
             for scope in scopes(feature, peer, upstream.as_deref(), caller) {
                 if let Some(watched) = record.watched.get(&self.hasher.hash_one(scope)) {
                     watched.1.store(step, now);

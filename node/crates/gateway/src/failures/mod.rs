@@ -24,7 +24,7 @@ use reason::remedy_for_status;
 use recent::RecentFailures;
 use ringway_config::Route;
 use ringway_log::request_context::Parties;
-use ringway_log::{FAILURE, RequestContext, request_context};
+use ringway_log::{FAILURE, FailureKind, RequestContext, count_unlogged_failure, request_context};
 use ringway_mcp::{self as mcp, MessageSummary, ResponseOutcome};
 use ringway_os::clock;
 use ringway_runtime::MutexExt;
@@ -77,18 +77,21 @@ impl Failures {
         self.add_to_attempts(failure, attempt, &context);
 
         let route = context.route().map(|route| route.path.clone());
-        let is_logged = self.recent.locked().add(route, context.caller(), failure, Instant::now());
+        let Parties { caller, upstream, .. } = context.parties();
+        let (reason, tool) =
+            (failure.reason.word(), attempt.tool.map(|tool| format!("{tool:.TEXT_LEN_MAX$}")));
+        let is_logged = self.recent.locked().add(route.clone(), caller, failure, Instant::now());
         if is_logged {
-            let method = attempt.method;
-            let tool = attempt.tool.map(|tool| format!("{tool:.TEXT_LEN_MAX$}"));
-            let ms = attempt.took.as_millis() as u64;
-            tracing::info!(target: FAILURE, method, tool, reason = failure.reason.word(), cause = failure.cause, ms, "a request has failed");
+            let (method, ms) = (attempt.method, attempt.took.as_millis() as u64);
+            tracing::info!(target: FAILURE, method, tool, reason, cause = failure.cause, ms, "a request has failed");
+        } else {
+            count_unlogged_failure(&FailureKind { caller, route, reason: reason.to_owned(), tool, upstream });
         }
     }
 
     /// Records the failure of a connection from `client`, before any request.
     pub(crate) fn record_connection(&self, failure: &Failure, client: IpAddr) {
-        Arc::new(RequestContext::new(Some(client), false)).enter(|| self.record(failure, Attempt::default()));
+        Arc::new(RequestContext::new(Some(client))).enter(|| self.record(failure, Attempt::default()));
     }
 
     /// Counts a response that healthy applications give to strangers too, without a line in the log.
@@ -100,7 +103,7 @@ impl Failures {
         // These end a request before its method matters.
         let has_entered =
             !matches!(failure.reason, FailureReason::Unauthorized | FailureReason::SessionNotFound);
-        let (route, Parties { caller, peer, upstream }) = (context.route(), context.parties());
+        let (route, Parties { caller, peer, upstream, .. }) = (context.route(), context.parties());
         let has_replicas =
             route.as_ref().is_some_and(|route| !route.is_merged() && route.command().is_none());
         let is_in_session = has_entered && context.session().is_some();

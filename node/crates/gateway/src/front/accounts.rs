@@ -10,7 +10,7 @@ use crate::failures::{Attempt, Failure, FailureReason};
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper::{Method, StatusCode};
 use ringway_accounts::page::{Page, PageError, PagePart, Visitor, read_token};
-use ringway_auth::caller::{Denied, VerifiedCaller};
+use ringway_auth::caller::VerifiedCaller;
 use ringway_auth::login::browser::is_cross_origin;
 use ringway_auth::login::forms::LoginForm;
 use ringway_auth::metadata::{RequestOrigin, public_base};
@@ -125,13 +125,8 @@ impl Front {
     }
 
     async fn verify(&self, route: &Route, headers: &Headers) -> Result<VerifiedCaller, PageError> {
-        let known = self.auth.check(route, headers).await.map_err(|denied| {
-            PageError::Forbidden(match denied {
-                Denied::BadCredentials(why) => why,
-                Denied::InsufficientScope => "The token lacks a scope that the route requires",
-                Denied::KeysUnavailable => "The issuer's keys are unavailable",
-            })
-        })?;
+        let known =
+            self.auth.check(route, headers).await.map_err(|denied| PageError::Forbidden(denied.reason()))?;
         let identity = known.identity.ok_or(PageError::Forbidden("The route has no users"))?;
         Ok(VerifiedCaller { principal: known.caller.principal(), identity })
     }

@@ -2,6 +2,7 @@
 //! records the failed ones.
 
 mod audit;
+pub(super) mod history;
 mod outcomes;
 
 pub(super) use audit::RequestAudit;
@@ -16,7 +17,8 @@ use ringway_http::body::{BodyError, BodyStream, Stage, StageEffect};
 use ringway_http::headers::ACCOUNT;
 use ringway_http::response::Response;
 use ringway_log::{RequestContext, request_context};
-use ringway_mcp::{self as mcp, CallKind, MessageSummary, ParsedCalls};
+use ringway_mcp::{self as mcp, CallKind, MessageSummary, ParsedCall, ParsedCalls};
+use ringway_metrics::call_history::Operation;
 use ringway_metrics::{CallOutcome, Metrics};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -141,6 +143,20 @@ impl CallTracker {
         body.through(self)
     }
 
+    fn count(&self, call: &ParsedCall, outcome: CallOutcome, failure: Option<&Failure>, took: Duration) {
+        let tool_calls = &self.sinks.metrics.tool_calls;
+        let operation = if call.kind == CallKind::Tool {
+            tool_calls.count(&self.route.path, &call.name, outcome, took);
+            Operation::Tool(&*call.name)
+        } else {
+            Operation::Method(call.kind.method())
+        };
+        if let Some(context) = &self.context {
+            let outcome = failure.map_or(Ok(outcome), |failure| Err(failure.reason));
+            history::record(&tool_calls.history, &self.route, context, operation, outcome, took);
+        }
+    }
+
     fn read_chunk(&mut self, chunk: &[u8]) {
         if let Some(audit) = &mut self.audit {
             audit.response_len += chunk.len() as u64;
@@ -168,7 +184,7 @@ impl Stage for CallTracker {
 
 impl Drop for CallTracker {
     fn drop(&mut self) {
-        let CallSinks { metrics, failures } = &*self.sinks;
+        let failures = &self.sinks.failures;
         let took = self.took.unwrap_or_else(|| self.began.elapsed());
         for (call, mut outcome) in self.outcomes.calls_to_report() {
             let (step, feature) = if call.parsed.kind == CallKind::Tool {
@@ -193,8 +209,8 @@ impl Drop for CallTracker {
             if failure.as_ref().is_some_and(|failure| failure.reason == FailureReason::Unanswered) {
                 outcome = CallOutcome::Unanswered;
             }
-            if self.is_counted && call.parsed.kind == CallKind::Tool {
-                metrics.tool_calls.count(&self.route.path, &call.parsed.name, outcome, took);
+            if self.is_counted {
+                self.count(&call.parsed, outcome, failure.as_ref(), took);
             }
             if failure.is_none() && outcome != CallOutcome::Unread {
                 failures.record_success(self.route.id, step, Some(feature), || self.context.clone());

@@ -61,7 +61,7 @@ impl Gateway for MemberGateway {
     fn send(&self, request: MemberRequest) -> BoxFuture<Response> {
         let front = self.front.load_full();
         let index = front.routes.iter().position(|route| route.path == request.member);
-        let context = RequestContext::new(request.address, front.audit.is_some());
+        let context = RequestContext::new(request.address);
         let context = context.with_request(index.map(|index| &front.routes[index]), &request.headers);
         let context = if request.is_prefetch() {
             context
@@ -146,7 +146,7 @@ impl Gateway for MemberGateway {
         self.front.load().metrics.member_events.get_or_create(&labels).inc();
         if event == MemberEvent::ListSlow {
             // The client gets its list, so no request fails.
-            let context = RequestContext::new(None, false)
+            let context = RequestContext::new(None)
                 .with_request(self.route(RouteId::from_path(member)).as_ref(), &Headers::new());
             let failure = Failure::new(
                 FailureReason::ListSlow,

@@ -25,6 +25,7 @@ mod tools;
 pub use crate::front::state::{Front, FrontParts};
 pub use connection::fast_path::take_request;
 pub use connection::listener::{Listener, bind};
+pub use connection::plain_clients::{PlainClients, PlainUse};
 pub use connection::proxy_protocol::ProxySenders;
 pub use members::MemberGateway;
 pub use request::host::AllowedHosts;
@@ -73,7 +74,7 @@ impl Front {
         } else {
             self.auth.strip_untrusted_prefix(&mut request.headers, from);
         }
-        let context = RequestContext::new(client_ip, self.audit.is_some());
+        let context = RequestContext::new(client_ip);
         let context = context.with_request(index.map(|index| &self.routes[index]), &request.headers);
         let stream_guard = index.is_some().then(|| guard.clone());
         let handling = pin_in_place(|| self.handle_in_context(index, from, client_ip, guard, request));
@@ -235,6 +236,7 @@ impl Front {
             Rejection::Preflight(_) => "preflight",
             Rejection::Denied(..)
             | Rejection::Forbidden { .. }
+            | Rejection::Blocked
             | Rejection::InsufficientScope(_)
             | Rejection::Tool(_) => "denied",
             Rejection::Undelivered(..) | Rejection::ConnectionLimit(_) | Rejection::BuffersFull(_) => {

@@ -196,5 +196,5 @@ fn via(cluster: &Cluster) -> Via {
 }
 
 fn request_counters(metrics: &Arc<Metrics>, routes: &ServedRoutes) -> Arc<RequestCounters> {
-    RequestCounters::new(metrics, routes.iter().map(|route| (&*route.path, route.speaks_mcp()))).into()
+    RequestCounters::new(metrics, routes.iter().map(|route| &*route.path)).into()
 }

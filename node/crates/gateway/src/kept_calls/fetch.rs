@@ -62,13 +62,14 @@ pub enum CallReply {
     Head {
         status: u16,
         headers: Vec<(Vec<u8>, Vec<u8>)>,
-        upstream: Option<String>,
+        upstream: Option<Arc<str>>,
     },
     Refused(Refusal),
     End,
     /// The server has broken the body off.
     Broken,
     TimedOut,
+    Withdrawn,
     #[serde(skip)]
     Data(Bytes),
 }
@@ -171,6 +172,7 @@ impl KeptCalls {
             Ok((_, CallReply::End)) => Ok(None),
             Ok((_, CallReply::Broken)) => Err(BodyError::Upstream),
             Ok((_, CallReply::TimedOut)) => Err(BodyError::CallTimeout),
+            Ok((_, CallReply::Withdrawn)) => Err(BodyError::Withdrawn),
             Ok(_) | Err(_) => Err(BodyError::Hop),
         }
     }
@@ -312,6 +314,7 @@ impl KeptCalls {
                     }
                     Err(BodyError::Upstream) => CallReply::Broken,
                     Err(BodyError::CallTimeout) => CallReply::TimedOut,
+                    Err(BodyError::Withdrawn) => CallReply::Withdrawn,
                     Err(_) => missing(),
                 },
             }

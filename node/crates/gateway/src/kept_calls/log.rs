@@ -28,8 +28,8 @@ const READ_LEN: usize = 256 * 1024;
 pub(crate) struct Head {
     pub(crate) status: StatusCode,
     pub(crate) headers: Headers,
-    /// The upstream that has responded, if the entry node has asked for its name.
-    pub(crate) upstream: Option<String>,
+    /// The upstream that has responded.
+    pub(crate) upstream: Option<Arc<str>>,
 }
 
 impl Head {
@@ -37,7 +37,7 @@ impl Head {
     pub(crate) fn into_response(self, body: BodyStream) -> Response {
         let Self { status, headers, upstream } = self;
         if let Some(upstream) = upstream {
-            ringway_log::request_context::set_upstream(upstream.into());
+            ringway_log::request_context::set_upstream(upstream);
         }
         Response::from_parts(ResponseHead { status, headers, ..ResponseHead::default() }, body)
     }
@@ -53,6 +53,8 @@ pub(super) enum LogEnd {
     Broken,
     /// The route's `call_timeout` has passed.
     TimedOut,
+    /// The caller has lost the right to the rest.
+    Withdrawn,
     /// This node has no more of the response. Another node, or the server, may have.
     Lost,
 }
@@ -387,6 +389,7 @@ impl LogReader {
                 LogEnd::Complete => Ok(None),
                 LogEnd::Broken => Err(BodyError::Upstream),
                 LogEnd::TimedOut => Err(BodyError::CallTimeout),
+                LogEnd::Withdrawn => Err(BodyError::Withdrawn),
                 LogEnd::Refused(_) | LogEnd::Lost => Err(BodyError::Hop),
             })
         });

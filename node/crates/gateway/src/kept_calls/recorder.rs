@@ -125,6 +125,7 @@ impl Recorder {
             Some(Err(BodyError::Upstream | BodyError::Client | BodyError::Response)) => {
                 self.log.finish(LogEnd::Broken);
             }
+            Some(Err(BodyError::Withdrawn)) => self.log.finish(LogEnd::Withdrawn),
             Some(Err(_)) => self.log.finish(LogEnd::Lost),
             None => self.log.finish(LogEnd::Complete),
         }

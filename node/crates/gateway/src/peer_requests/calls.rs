@@ -9,7 +9,7 @@ use crate::router::RouteError;
 use bytes::Bytes;
 use proto::wire::{CodecError, Reason, Refusal, StreamCode};
 use ringway_decisions::routing::Hop;
-use ringway_http::body::BodyStream;
+use ringway_http::body::{BodyError, BodyStream};
 use ringway_http::headers::name;
 use ringway_http::join::split_small_body;
 use ringway_http::response::{Response, ResponseHead};
@@ -19,6 +19,7 @@ use ringway_peer::{FrameWriter, StreamStopReason};
 use ringway_runtime::out_of_line;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 
 impl PeerRequests {
     /// `copies` is the number of copies that the entry node has sent before this one.
@@ -157,7 +158,7 @@ impl PeerRequests {
     }
 }
 
-fn begin_log(call: &mut Recorder, head: ResponseHead, upstream: Option<String>, has_resumption: bool) {
+fn begin_log(call: &mut Recorder, head: ResponseHead, upstream: Option<Arc<str>>, has_resumption: bool) {
     let ResponseHead { status, headers, .. } = head;
     let may_have_ids = has_resumption && mcp::is_event_stream(&headers);
     call.begin(Head { status, headers, upstream }, 0, may_have_ids);
@@ -201,6 +202,10 @@ async fn send(frame: Bytes, body: &mut BodyStream, call: &mut Recorder, mut writ
         call.record_sent(&next);
         match next {
             Some(Ok(next)) => chunk = next,
+            Some(Err(BodyError::Withdrawn)) => {
+                writer.reset(StreamCode::Withdrawn);
+                return Sent::UntilBodyFailed;
+            }
             Some(Err(_)) => return Sent::UntilBodyFailed,
             None => {
                 writer.finish();

@@ -42,7 +42,7 @@ impl PeerRequests {
         if let (Some(replica), wire::ForwardAffinity::Pinned) = (forward.replica, forward.affinity) {
             return out_of_line(|| self.serve_replica(&forward, replica, reader, writer)).await;
         }
-        let context = RequestContext::new(forward.client, forward.wants_upstream);
+        let context = RequestContext::new(forward.client);
         context.scope(pin!(self.serve_forward(&forward, reader, writer))).await; // pinned, so that it is not moved
     }
 
@@ -248,13 +248,12 @@ impl PeerRequests {
         body: &BodyStream,
     ) -> wire::ForwardResponseHead<'a> {
         let cluster = &self.cluster;
-        let context = request_context::current().filter(|context| context.wants_upstream);
         wire::ForwardResponseHead {
             view: cluster.topology().view.fingerprint(),
             sessions: cluster.sessions().load(Ordering::Relaxed),
             status: head.status.as_u16(),
             headers: encode_headers(&head.headers),
-            upstream: context.and_then(|context| context.upstream()),
+            upstream: request_context::upstream(),
             // A small body shares the head's write, and the entry node would not gather a very large one.
             is_body_ready: body
                 .as_full()

@@ -59,7 +59,7 @@ impl Router {
             headers: &encoded.headers,
             body: &request.body,
             client: request.client_ip,
-            wants_upstream: request_context::current().is_some_and(|context| context.wants_upstream),
+            wants_upstream: true,
             wants_translation: encoded.wants_translation,
             waited_ms: encoded.waited_ms,
             caller_values: encoded.caller_values.as_ref(),

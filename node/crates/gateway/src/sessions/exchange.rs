@@ -133,11 +133,7 @@ impl Exchange {
                     }
                     let restarts =
                         is_stream && cause == Observation::Exited && request.route.command().is_some();
-                    if restarts && let Err(due) = live.recovery().try_restart() {
-                        tracing::warn!(
-                            route = request.route.path,
-                            "the server keeps exiting; its next start waits for a call or a pause"
-                        );
+                    if restarts && let Err(due) = live.recovery().try_restart(&request.route.path) {
                         return self.pause_stream(&live, due);
                     }
                     let repairing = out_of_line(|| {

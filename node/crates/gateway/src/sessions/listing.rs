@@ -111,7 +111,7 @@ impl SessionDirectory {
         let Row { record, role, activity } = row;
         let initialize = serde_json::from_slice::<Value>(&record.initialize).unwrap_or_default();
         let requested_version = initialize["params"]["protocolVersion"].as_str();
-        let activity = activity.unwrap_or_default();
+        let activity = activity.clone().unwrap_or_default();
         let protocol = activity.protocol.or_else(|| mcp::Revision::from_name(requested_version?));
         SessionReport {
             nonce: record.nonce,
@@ -132,6 +132,7 @@ impl SessionDirectory {
                 .iter()
                 .filter_map(|member| Nonce::from_session_id(member.id.as_ref()?))
                 .collect(),
+            replica: activity.replica,
         }
     }
 }

@@ -172,8 +172,14 @@ impl RecoveryState {
     }
 
     /// See [`RestartPace::try_start`].
-    pub(super) fn try_restart(&self) -> Result<(), tokio::time::Instant> {
-        self.pace.locked().try_start(self.since.elapsed())
+    pub(super) fn try_restart(&self, route: &str) -> Result<(), tokio::time::Instant> {
+        let mut pace = self.pace.locked();
+        let was_pausing = pace.is_pausing();
+        let started = pace.try_start(self.since.elapsed());
+        if started.is_err() && !was_pausing {
+            tracing::warn!(route, "the server keeps exiting; its next start waits for a call or a pause");
+        }
+        started
     }
 
     /// Begins the client's next GET stream with these changes, unless those of a reinitialization wait there.

@@ -307,6 +307,12 @@ fn emit_phase_events(
             continue;
         }
 
+        // An incarnation is the time of its start. This node has joined such a peer, and not the reverse.
+        let was_there_first =
+            previous_phase.is_none() && info.phase == Phase::Active && info.node.inc < me.inc;
+        if was_there_first {
+            continue;
+        }
         if previous_phase.is_none() && info.phase != Phase::Dead {
             events.emit(Event::Joined { name: name.clone(), peer, incarnation });
         }

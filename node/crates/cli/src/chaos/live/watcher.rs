@@ -126,10 +126,16 @@ impl<'a> Watcher<'a> {
 
     async fn stop_node(&mut self, name: &str) -> Result<(), CliError> {
         let pause_end = Instant::now() + self.args.pause;
+        let mut shown_risks = BTreeSet::new();
         self.wait_until(async |this| {
             let survival = this.watch.admin.status().await?.survival;
-            let risk = survival.drain_risks.get(name).map_or("it does not serve", String::as_str);
-            ensure!(survival.may_drain.iter().any(|node| node == name), "{name} was not stopped: {risk}");
+            if !survival.may_drain.iter().any(|node| node == name) {
+                let risk = survival.drain_risks.get(name).map_or("it does not serve", String::as_str);
+                if shown_risks.insert(risk.to_owned()) {
+                    print_progress(&format!("waiting to stop {name}: {risk}"));
+                }
+                anyhow::bail!("{name} was not stopped: {risk}");
+            }
             ensure!(Instant::now() >= pause_end, "--pause is longer than --recovery-timeout");
             Ok(())
         })

@@ -1,4 +1,4 @@
-//! Finds the callers whose last API key was removed.
+//! Finds the callers who are blocked, or whose last API key was removed.
 
 use super::Rights;
 use crate::callers::stream_credential::LatestAuth;
@@ -33,10 +33,16 @@ pub(super) async fn follow(auth: LatestAuth, rights: &watch::Sender<Rights>) {
             removed.extend(known.difference(&listed).map(|caller| (route.id, *caller)));
             known.extend(listed);
         }
-        rights.send_modify(|rights| rights.removed_callers = Arc::new(removed));
+        let mut blocks = authenticator.context.blocked.clone();
+        let blocked = blocks.borrow_and_update().clone();
+        rights.send_modify(|rights| {
+            rights.removed_callers = Arc::new(removed);
+            rights.blocked_callers = blocked;
+        });
 
         tokio::select! {
             _ = settings.changed() => {}
+            Ok(()) = blocks.changed() => {}
             Some(_) = reloads.next() => {}
         }
     }

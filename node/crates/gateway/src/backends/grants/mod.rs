@@ -2,7 +2,7 @@
 //!
 //! Each stdio process, and each client's request to an HTTP server, records its [`Grant`](ringway_host::stdio::Grant).
 //! [`rights`] has the only rule that judges a grant. This module applies the rule to the processes, and [`requests`] to
-//! the requests, whenever the routes, the API keys or an account change.
+//! the requests, whenever the routes, the API keys, the blocks or an account change.
 
 mod keys;
 mod requests;

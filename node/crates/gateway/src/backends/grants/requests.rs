@@ -6,7 +6,7 @@ use crate::routed_request::RoutedRequest;
 use hyper::{Method, StatusCode};
 use proto::wire::{Reason, Refusal, RequestKind};
 use ringway_accounts::{Accounts, Enrollment};
-use ringway_config::{AccountHolder, Auth, Upstream};
+use ringway_config::{AccountHolder, Upstream};
 use ringway_host::stdio::{Grant, Withdrawal};
 use ringway_http::body::{BodyError, until};
 use ringway_http::payload::RequestBody;
@@ -30,7 +30,7 @@ impl Backends {
     #[inline]
     pub(in crate::backends) fn needs_grant(request: &RoutedRequest, replica: &Replica) -> bool {
         let route = &request.route;
-        (matches!(route.auth.as_deref(), Some(Auth::ApiKeys(..))) || route.account().is_some())
+        (route.auth.is_some() || route.account().is_some())
             && matches!(replica.upstream, Upstream::Http(_) | Upstream::HttpSse(_))
             && route.speaks_mcp()
             && request.method != Method::DELETE
@@ -69,7 +69,7 @@ impl Backends {
         // The entry node reopens a listener's stream, on which the client then hears of its new lists.
         let is_listener = request.kind == RequestKind::Listens
             || (request.method == Method::GET && request.kind != RequestKind::Resumes);
-        let error = if is_listener { BodyError::Moved } else { BodyError::Upstream };
+        let error = if is_listener { BodyError::Moved } else { BodyError::Withdrawn };
         let accounts = self.accounts.clone();
         let withdrawn = async move { _ = watch.withdrawn(&accounts).await };
         Ok(response.map(|body| until(body, withdrawn, Some(error))))

@@ -12,11 +12,12 @@ use std::sync::Arc;
 pub(in crate::backends) struct Rights {
     pub(in crate::backends) routes: Arc<ServedRoutes>,
     pub(super) removed_callers: Arc<HashSet<(RouteId, Principal)>>,
+    pub(super) blocked_callers: Arc<HashSet<Principal>>,
 }
 
 impl Rights {
     pub(super) fn is_removed(&self, route: RouteId, caller: Principal) -> bool {
-        self.removed_callers.contains(&(route, caller))
+        self.removed_callers.contains(&(route, caller)) || self.blocked_callers.contains(&caller)
     }
 
     /// Returns the part of `grant` that no longer holds. May block on files if the grant has a confinement.

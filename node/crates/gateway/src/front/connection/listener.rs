@@ -2,6 +2,7 @@
 //! admitted or evicted.
 
 use super::accept_queue::{AcceptQueue, BACKLOG};
+use super::plain_clients::PlainClients;
 use super::proxy_protocol::{self, Client, ProxySenders};
 use super::server::Server;
 use super::table::{ConnectionPermit, ConnectionTable, RequestGuard};
@@ -33,6 +34,8 @@ pub struct Listener {
     failures: Arc<Failures>,
     pub addr: SocketAddr,
     pub proxy_senders: Arc<ProxySenders>,
+    /// If this is set, a port with TLS also serves clients without it.
+    pub plain_clients: Option<Arc<PlainClients>>,
     /// Counts accepted connections.
     pub accepted: Counter,
     /// 1 while the listener is overloaded.
@@ -63,6 +66,7 @@ pub async fn bind(
         failures,
         addr,
         proxy_senders: Arc::default(),
+        plain_clients: None,
         accepted: Counter::default(),
         overloaded: Gauge::default(),
     })
@@ -79,6 +83,14 @@ impl Listener {
     /// Returns the connection table, through which the limits can be changed.
     pub fn table(&self) -> Arc<ConnectionTable> {
         self.table.clone()
+    }
+
+    /// Keeps the port open, without accepting, from the end of this listener until the process exits.
+    pub fn hold_port_until_exit(&self) -> io::Result<()> {
+        if let Port::Open(listener) = &self.port {
+            std::mem::forget(SockRef::from(listener).try_clone()?);
+        }
+        Ok(())
     }
 
     /// Holds a closed port for [`reopen`](Self::reopen), on systems where such a port still refuses connections.
@@ -142,6 +154,7 @@ impl Listener {
             handler,
             table.clone(),
             self.tls.clone(),
+            self.plain_clients.clone(),
             self.failures.clone(),
             tasks.clone(),
         ));

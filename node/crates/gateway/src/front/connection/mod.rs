@@ -9,6 +9,7 @@ mod http_2;
 pub(in crate::front) mod listener;
 pub(super) mod long_lived;
 mod partial_head;
+pub(super) mod plain_clients;
 mod plain_exchange;
 pub(in crate::front) mod proxy_protocol;
 mod server;

@@ -5,6 +5,7 @@ use super::fast_path::FastPathExit;
 use super::handshakes::HandshakeQueue;
 use super::long_lived::LentSocket;
 use super::partial_head::HeadTracker;
+use super::plain_clients::PlainClients;
 use super::socket::{SendTimeoutStream, Socket};
 use super::table::{ConnectionHandle, ConnectionPermit, ConnectionTable, RequestGuard, TlsEnd};
 use super::{CloseUnanswered, fast_path, http_2, long_lived, proxy_protocol};
@@ -50,6 +51,7 @@ pub(super) struct Server<F> {
     handler: F,
     pub(super) table: Arc<ConnectionTable>,
     tls: Option<ServerTls>,
+    plain_clients: Option<Arc<PlainClients>>,
     pub(super) failures: Arc<Failures>,
     handshakes: HandshakeQueue,
     stop: CancellationToken,
@@ -70,6 +72,7 @@ where
         handler: F,
         table: Arc<ConnectionTable>,
         tls: Option<ServerTls>,
+        plain_clients: Option<Arc<PlainClients>>,
         failures: Arc<Failures>,
         tasks: TaskTracker,
     ) -> Self {
@@ -79,6 +82,7 @@ where
             handler,
             table,
             tls,
+            plain_clients,
             failures,
             handshakes,
             stop,
@@ -122,12 +126,6 @@ where
         permit: ConnectionPermit,
     ) {
         let from = client.address;
-        let tls_end = match (&self.tls, client.uses_https) {
-            (Some(_), _) => Some(TlsEnd::Node),
-            (None, true) => Some(TlsEnd::Balancer),
-            (None, false) => None,
-        };
-        let handle = permit.handle(tls_end);
         let evicted = permit.must_close();
         let limits = self.table.limits();
         // A request that arrives while this node is paused is not late.
@@ -136,8 +134,26 @@ where
 
         let mut evicted = PollOnWake::new(evicted);
         let timed_stream = SendTimeoutStream::new(stream, limits.send_time_max);
-        let mut socket = match &self.tls {
-            None => Socket::plain(timed_stream, permit),
+        let mut plain_token = None;
+        if let Some(plain_clients) = &self.plain_clients {
+            let first_byte = tokio::select! {
+                biased;
+                first_byte = out_of_line(|| timed_stream.first_byte()) => first_byte,
+                () = &mut evicted => return,
+                () = &mut header_timer => return,
+                () = self.handshake_grace_over() => return,
+            };
+            let Ok(first_byte) = first_byte else { return };
+            plain_token = (first_byte != server::HANDSHAKE_FIRST_BYTE).then(|| plain_clients.add(from));
+        }
+        let tls = if plain_token.is_some() { None } else { self.tls.as_ref() };
+        let handle = permit.handle(match (tls, client.uses_https) {
+            (Some(_), _) => Some(TlsEnd::Node),
+            (None, true) => Some(TlsEnd::Balancer),
+            (None, false) => None,
+        });
+        let mut socket = match tls {
+            None => Socket::plain(timed_stream, permit).counted_by(plain_token),
             Some(tls) => {
                 let handshake = tokio::select! {
                     biased;

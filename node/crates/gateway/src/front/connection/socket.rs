@@ -33,6 +33,8 @@ pub(in crate::front) struct Socket {
     prefix_len: usize,
     cork_trigger: Option<Arc<OnceLock<Instant>>>,
     _permit: ConnectionPermit,
+    /// See [`PlainClients::add`](super::plain_clients::PlainClients::add).
+    _plain_token: Option<Arc<()>>,
 }
 
 impl Socket {
@@ -52,7 +54,12 @@ impl Socket {
             prefix_len: 0,
             cork_trigger: None,
             _permit: permit,
+            _plain_token: None,
         }
+    }
+
+    pub(super) fn counted_by(self, plain_token: Option<Arc<()>>) -> Self {
+        Self { _plain_token: plain_token, ..self }
     }
 
     pub(in crate::front) fn speaks_http_1(&self) -> bool {

@@ -52,6 +52,10 @@ impl Front {
                     ))
                 }
             },
+            Err(Denied::Blocked(caller)) => {
+                request_context::set_caller(caller);
+                Err(AuthFailure::Rejected(Rejection::Blocked, None))
+            }
             Err(Denied::KeysUnavailable) => Err(AuthFailure::KeysUnavailable),
             Err(Denied::InsufficientScope) => {
                 let required = route.jwt().map(|jwt| jwt.required_scopes.join(" "));

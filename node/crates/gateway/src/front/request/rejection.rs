@@ -5,6 +5,7 @@ use crate::failures::{Failure, FailureReason, PASS_SESSION_ID};
 use crate::front::connection::table::LimitReached;
 use hyper::header::HeaderValue;
 use proto::wire::{GoneReason, Reason};
+use ringway_auth::caller::Denied;
 use ringway_http::response::Response;
 use ringway_mcp::{Calls, RpcParseError};
 use std::time::Duration;
@@ -53,6 +54,7 @@ pub(in crate::front) enum Rejection {
         why: &'static str,
         claim: Box<str>,
     },
+    Blocked,
     /// The caller's token lacks a scope that this challenge names.
     InsufficientScope(Box<HeaderValue>),
     /// A tool rule denies or rate-limits the call, with the response to send.
@@ -81,6 +83,8 @@ impl Rejection {
             Self::Forbidden { why, claim } => {
                 Failure::new(FailureReason::Forbidden, format!("{why} (require.{claim})"))
             }
+            Self::Blocked => Failure::new(FailureReason::AccessWithdrawn, Denied::BLOCKED)
+                .with_remedy("if the user should have access, run `ringway unblock NAME`"),
             Self::InsufficientScope(_) => {
                 Failure::new(FailureReason::Forbidden, "The token lacks a scope that the route requires")
             }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use hyper::StatusCode;
 use hyper::header::{self, HeaderValue};
 use proto::wire::{GoneReason, Limit, NotHere, Reason, Refusal};
+use ringway_auth::caller::Denied;
 use ringway_config::Route;
 use ringway_http::body::full;
 use ringway_http::response::Response;
@@ -169,6 +170,7 @@ fn rejection_response(rejection: Rejection, format: ErrorFormat) -> Response {
             response
         }
         Rejection::Forbidden { why, .. } => invalid(StatusCode::FORBIDDEN, &format!("Forbidden: {why}")),
+        Rejection::Blocked => invalid(StatusCode::FORBIDDEN, &format!("Forbidden: {}", Denied::BLOCKED)),
         Rejection::InsufficientScope(challenge) => {
             let mut response = invalid(StatusCode::FORBIDDEN, LACKS_SCOPE);
             response.headers_mut().insert(header::WWW_AUTHENTICATE, *challenge);

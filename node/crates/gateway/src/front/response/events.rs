@@ -417,6 +417,7 @@ pub(in crate::front) fn error_reason(error: BodyError) -> Reason {
         }
         BodyError::Hop | BodyError::Moved | BodyError::Displaced => Reason::OwnerBroke,
         BodyError::CallTimeout => Reason::CallTimeout,
+        BodyError::Withdrawn => Reason::AccessWithdrawn,
     }
 }
 

@@ -1,14 +1,19 @@
 //! Judges a server's response on a plain HTTP route, where one method or path can fail while the rest works.
 
 use crate::failures::{Attempt, Failure, FailureReason, Step};
+use crate::front::calls::history;
 use crate::front::record::RequestRecord;
+use crate::front::state::Front;
 use crate::web::is_own_cookie;
 use hyper::header::{LOCATION, SET_COOKIE};
 use hyper::http::uri::PathAndQuery;
-use hyper::{Method, Uri};
+use hyper::{Method, StatusCode, Uri};
 use ringway_config::Route;
 use ringway_http::response::Response;
 use ringway_log::request_context;
+use ringway_metrics::CallOutcome;
+use ringway_metrics::call_history::Operation;
+use std::time::Duration;
 
 pub(super) fn record(response: &Response, route: &Route, target: &PathAndQuery, request: &RequestRecord<'_>) {
     let feature = [request.method.as_str(), section(&route.path, target.path())].join(" ");
@@ -33,9 +38,32 @@ pub(super) fn record(response: &Response, route: &Route, target: &PathAndQuery, 
             return;
         }
     };
-    request
-        .failures
-        .record(&failure(reason), Attempt { took: request.started.elapsed(), ..Attempt::default() });
+    let attempt = Attempt { method: Some(&feature), tool: None, took: request.started.elapsed() };
+    request.failures.record(&failure(reason), attempt);
+}
+
+impl Front {
+    /// Counts a request to a plain HTTP route as a call. `refusal` is Ringway's reason if it has answered by itself.
+    pub(super) fn count_plain_call(
+        &self,
+        request: &RequestRecord<'_>,
+        status: StatusCode,
+        refusal: Option<FailureReason>,
+        took: Duration,
+    ) {
+        let Some((index, target)) = request.route_index.zip(request.plain_target.as_ref()) else { return };
+        let failure = refusal.or(status.is_server_error().then_some(FailureReason::ServerError));
+        self.requests.count_plain_call(index, took, failure.is_some());
+
+        let Some(context) = request_context::current() else { return };
+        let route = &self.routes[index];
+        // Scanners try countless paths.
+        let section =
+            if status.is_client_error() { &route.path } else { section(&route.path, target.path()) };
+        let operation = Operation::Http { method: request.method.as_str(), section };
+        let outcome = failure.map_or(Ok(CallOutcome::Success), Err);
+        history::record(&self.metrics.tool_calls.history, route, &context, operation, outcome, took);
+    }
 }
 
 /// Returns the path up to its first segment below the route. Later segments often hold ids or secrets.

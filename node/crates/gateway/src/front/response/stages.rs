@@ -6,7 +6,7 @@ use super::rescue::{self, UsableResponse};
 use super::slow::StreamOffer;
 use super::{deadline, errors, failure_watch, notifications, resume};
 use crate::callers::stream_credential::StreamCredential;
-use crate::failures::Failure;
+use crate::failures::{Failure, FailureReason};
 use crate::front::calls::CallTracker;
 use crate::front::record::RequestRecord;
 use crate::front::request::origin::add_cors_headers;
@@ -215,6 +215,10 @@ impl Front {
             && let Some(refusal) = &mut refusal
         {
             refusal.attribute_to_user();
+        }
+        if record.plain_target.is_some() {
+            let reason = refusal.as_ref().map_or(FailureReason::NotServed, |refusal| refusal.reason);
+            self.count_plain_call(record, response.status(), (outcome != ANSWERED).then_some(reason), took);
         }
         match &mut record.calls {
             Some(calls) => calls.read_response(&response, refusal, took),

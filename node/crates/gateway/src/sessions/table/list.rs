@@ -19,13 +19,14 @@ pub(in crate::sessions) struct Row {
     pub(in crate::sessions) activity: Option<SessionActivity>,
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 pub(in crate::sessions) struct SessionActivity {
     pub(in crate::sessions) is_idle: bool,
     pub(in crate::sessions) idle_s: u32,
     pub(in crate::sessions) streams: u32,
     pub(in crate::sessions) protocol: Option<mcp::Revision>,
     pub(in crate::sessions) is_asleep: bool,
+    pub(in crate::sessions) replica: Option<Arc<str>>,
 }
 
 impl SessionTable {
@@ -80,6 +81,7 @@ impl SessionTable {
             streams: streams + u32::from(is_read),
             protocol: live.protocol.get().copied(),
             is_asleep: live.is_asleep(),
+            replica: live.replica().map(|replica| replica.name().clone()),
         }
     }
 }

@@ -52,7 +52,7 @@ impl Resubscriber {
         match self.auth.check(&route, self.api_key.as_ref().unwrap_or(&self.request.headers)).await {
             Ok(authenticated) if authenticated.caller == self.request.caller => Ok(route),
             Err(Denied::KeysUnavailable) => Err(SubscribeError::Transient),
-            Ok(_) | Err(Denied::BadCredentials(_) | Denied::InsufficientScope) => {
+            Ok(_) | Err(Denied::BadCredentials(_) | Denied::InsufficientScope | Denied::Blocked(_)) => {
                 Err(SubscribeError::Refused("the caller's credentials are no longer valid"))
             }
         }
