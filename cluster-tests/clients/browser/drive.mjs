@@ -34,13 +34,14 @@ function figures() {
     upstreams: all('#upstreams tr', values),
     sessions: all('#sessions tr', values),
     routes: all('#routes tr', values),
+    calls: all('#calls tr', values),
     memory: all('#memory tr', values),
     servers: all('#servers tr', values),
     states: all('#states tr', values),
     arcs: all('[data-arcs-of]', (path) => path.dataset.arcsOf),
     found: values(document.getElementById('found')),
     // What carries a figure and is in none of the lists above would be one that nobody compares.
-    others: all('[data-figure]', (element) => element).filter((element) => !element.closest('#members, #forwards, #upstreams, #routes, #memory, #servers, #states, #sessions, #found')).length,
+    others: all('[data-figure]', (element) => element).filter((element) => !element.closest('#members, #forwards, #upstreams, #routes, #calls, #memory, #servers, #states, #sessions, #found')).length,
     events: all('#events li', (item) => ({ kind: item.dataset.kind, of: item.dataset.of, text: item.textContent })),
   };
 }

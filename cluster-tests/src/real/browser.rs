@@ -68,7 +68,7 @@ impl Browser {
         self.open_with_token(&node.admin_url(path), viewport, Some(&token)).await
     }
 
-    async fn open_with_token(
+    pub async fn open_with_token(
         &mut self,
         url: &str,
         viewport: Viewport,

@@ -13,9 +13,11 @@ const TRAFFIC_FIELDS: [(&str, &str); 6] = [
     ("requests", "/requests"),
     ("leased", "/leased"),
 ];
-const MEMBER_FIELDS: [&str; 4] = ["phase", "zone", "listen", "version"];
-const SESSION_FIELDS: [&str; 11] =
-    ["id", "caller", "owner", "state", "epoch", "age_s", "idle_s", "streams", "route", "client", "protocol"];
+const MEMBER_FIELDS: [&str; 5] = ["phase", "zone", "listen", "admin", "version"];
+const SESSION_FIELDS: [&str; 12] = [
+    "id", "caller", "owner", "state", "epoch", "age_s", "idle_s", "streams", "route", "replica", "client",
+    "protocol",
+];
 /// Ages keep growing, so they can only be compared with the response that the page rendered.
 const AGES: [&str; 2] = ["age_s", "idle_s"];
 const FORWARD_FIELDS: [&str; 4] = ["answered", "refused", "not_here", "unsent"];
@@ -205,14 +207,24 @@ fn check_service(page: &Value) -> anyhow::Result<usize> {
             }
         }
     }
+    let (shown, groups) = (list(&page["calls"]), list(&last["calls"]["groups"]));
+    ensure!(shown.len() == groups.len(), "{} groups of calls, the JSON has {}", shown.len(), groups.len());
+    for (row, group) in shown.iter().zip(groups) {
+        compared +=
+            check_row("calls", row, &["calls", "errors", "p50_ms", "p99_ms"].map(|key| (key, &group[key])))?;
+    }
     Ok(compared)
 }
 
 fn check_lookup(page: &Value, api_data: &Value) -> anyhow::Result<usize> {
     let Some(found) = api_data["lookup"].as_object() else { return Ok(0) };
-    let successors: Vec<&str> = list(&found["successors"]).iter().filter_map(Value::as_str).collect();
+    let successors: Vec<&str> = list(&found["successors"])
+        .iter()
+        .filter(|node| **node != found["owner"])
+        .filter_map(Value::as_str)
+        .collect();
     let successors = if successors.is_empty() { Value::Null } else { successors.join(" ").into() };
-    let keys = ["state", "owner", "home", "epoch", "position"];
+    let keys = ["state", "route", "replica", "owner", "home", "epoch", "position"];
     let mut expected: Vec<_> =
         keys.iter().map(|key| (*key, found.get(*key).unwrap_or(&Value::Null))).collect();
     expected.push(("successors", &successors));

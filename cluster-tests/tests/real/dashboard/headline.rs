@@ -78,7 +78,7 @@ async fn headline_names_what_fails_and_where() {
     let down = |route: &str, nodes: &str| critical("route_down", Some(route), nodes);
     let warning = json!({"kind": "server_failing", "severity": "warning", "subject": "/x", "nodes": ["a"]});
     for (problems, expected) in [
-        (vec![warning.clone()], "1 problem"),
+        (vec![warning.clone()], "Warning: server failing (/x) at node a"),
         (vec![down("/x", "abc"), warning], "/x is down"),
         (vec![down("/x", "ab")], "/x is down at nodes a and b"),
         (vec![down("/x", "ab"), down("/x", "c")], "/x is down"),
@@ -121,6 +121,10 @@ async fn only_a_remedys_commands_are_code() {
         }})",
         status_with(std::slice::from_ref(&problem))
     );
-    let expected = json!(["/<b>x</b> is down", problem["cause"], "ringway stderr /<b>x</b>"]);
+    let expected = json!([
+        "/<b>x</b> is down",
+        problem["cause"],
+        format!("ringway stderr /<b>x</b> --admin {}", cluster.node("a").admin)
+    ]);
     assert_eq!(browser.evaluate(&script).await.unwrap(), expected);
 }

@@ -1,5 +1,6 @@
 //! Tests in a real browser that the dashboard matches the admin API while nodes die and restart.
 
+mod answers;
 mod figures;
 mod headline;
 mod pictures;
@@ -262,7 +263,7 @@ async fn keyboard_lookup_marks_session_on_ring() {
     assert!((0.0..1.0).contains(&found["position"].as_f64().unwrap()), "{found}");
     wait_for_text(&mut browser, ".history", "session opened").await;
     let node = format!("live on {}", found["members"][0]["owner"].as_str().unwrap());
-    assert!(wait_for_text(&mut browser, "dl.facts", &node).await.contains("Member /notes"));
+    assert!(wait_for_text(&mut browser, "#found dl.facts", &node).await.contains("Member /notes"));
     let words = browser.evaluate("document.getElementById('ring-words').textContent").await.unwrap();
     assert!(words.as_str().unwrap().contains("shared by 3 nodes: a "), "{words}");
 
@@ -365,25 +366,21 @@ async fn prompts_for_admin_token_once_per_tab() {
     assert_eq!(browser.text("#token-generated").await.unwrap(), None);
     assert_eq!(browser.evaluate("document.getElementById('token-file').textContent").await.unwrap(), "");
     assert_eq!(browser.text("#members").await.unwrap(), None, "nothing is shown without it");
-    // Delay the rejection of the wrong token's event stream until the right token has been entered.
-    let delay_rejection = "{
-        const send = window.fetch;
-        const released = new Promise((resolve) => { window.releaseRejection = resolve; });
-        window.fetch = async (path, options) => {
-            const response = await send(path, options);
-            if (response.status === 401 && path.includes('events')) await released;
-            return response;
-        };
-        true
-    }";
-    browser.evaluate(delay_rejection).await.unwrap();
+    // No header can carry these.
+    for typed in
+        [format!("\u{200b}{token}"), format!("\u{201c}{token}\u{201d}"), "\u{442}\u{43e}\u{43a}".to_owned()]
+    {
+        browser.fill("#token", &typed).await.unwrap();
+        browser.press("Enter").await.unwrap();
+        wait_for_text(&mut browser, "#token-form", "not this node's admin token").await;
+        assert_eq!(browser.text("#silence").await.unwrap(), None);
+    }
     browser.type_text("not the token at all").await.unwrap();
     browser.press("Enter").await.unwrap();
     wait_for_text(&mut browser, "#token-form", "not this node's admin token").await;
     browser.type_text(token).await.unwrap();
     browser.press("Enter").await.unwrap();
     wait_for_text(&mut browser, "#members", "active").await;
-    browser.evaluate("window.releaseRejection(), true").await.unwrap();
     assert_eq!(browser.text("#token-form").await.unwrap(), None);
     wait_for("the page receives events", PAGE_TIMEOUT, async || {
         let page = browser.figures().await?;

@@ -1,11 +1,11 @@
-//! Regenerates the screenshots of the cluster view in docs/operations.md#dashboard: `cargo test --workspace --test real
-//! -- --ignored regenerate_screenshots`.
+//! Regenerates the screenshots of docs/operations.md#dashboard: `cargo test --workspace --test real -- --ignored pictures::`.
 
 use cluster_tests::real::browser::{Browser, Viewport};
 use cluster_tests::real::{Session, places, wait_for};
 
 use super::super::prepare::{HttpSetup, counting_cluster};
 use super::{CLUSTER_LINK, PAGE_TIMEOUT, wait_for_text, wait_until_current};
+use crate::operators::story::Story;
 
 const CLIENTS: [&str; 6] =
     ["claude-code", "cursor-vscode", "Visual Studio Code", "librechat", "mcp-inspector", "goose"];
@@ -15,7 +15,7 @@ const PICTURE_LEN_MAX: u64 = 250 * 1_000;
 /// Shows five nodes, one of them just killed, and a lookup of one of its sessions.
 #[tokio::test]
 #[ignore = "writes docs/*.png"]
-async fn regenerate_screenshots() {
+async fn cluster_view() {
     let mut browser = Browser::start().await.unwrap();
     let HttpSetup { mut cluster, upstreams: _upstreams } = counting_cluster(5, 2).await;
     let urls = cluster.urls();
@@ -62,4 +62,20 @@ async fn regenerate_screenshots() {
         lens.push((name, std::fs::metadata(&path).unwrap().len()));
     }
     assert!(lens.iter().all(|(_, len)| *len < PICTURE_LEN_MAX), "{lens:?}");
+}
+
+/// Shows a bad canary, a slow tool and a busy user.
+#[tokio::test]
+#[ignore = "writes docs/*.png"]
+async fn service_view() {
+    let (mut browser, story) = (Browser::start().await.unwrap(), Story::start().await);
+    browser.open_dashboard(story.cluster.node("a"), "/#service", Viewport::DESKTOP).await.unwrap();
+    for (selector, text) in
+        [("#calls", "report"), ("#failures", "bob"), ("#users", "carol"), ("#activity", "/mcp")]
+    {
+        wait_for_text(&mut browser, selector, text).await;
+    }
+    let path = places::workspace().join("docs/dashboard-service.png");
+    browser.screenshot(&path).await.unwrap();
+    assert!(std::fs::metadata(&path).unwrap().len() < PICTURE_LEN_MAX);
 }

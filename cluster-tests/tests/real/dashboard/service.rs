@@ -76,7 +76,7 @@ async fn assert_service_view(browser: &mut Browser) {
 }
 
 /// Returns the text of each element that matches `selector`.
-async fn texts(browser: &mut Browser, selector: &str) -> Value {
+pub(super) async fn texts(browser: &mut Browser, selector: &str) -> Value {
     let script = format!("Array.from(document.querySelectorAll({selector:?}), (it) => it.textContent)");
     browser.evaluate(&script).await.unwrap()
 }

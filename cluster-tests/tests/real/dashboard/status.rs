@@ -11,7 +11,7 @@ use super::{PAGE_TIMEOUT, assert_fits_and_is_accessible, assert_no_page_errors, 
 
 const VISIBLE_BANNER: &str = "[
     document.getElementById('banner').dataset.health,
-    Array.from(document.querySelectorAll('#banner:not([data-health=critical]) #headline, #health'), (it) => it.textContent)
+    Array.from(document.querySelectorAll('#banner[data-health=ok] #headline, #health'), (it) => it.textContent)
         .join('. '),
     Array.from(document.querySelectorAll('#problems li:not([hidden])'), (item) =>
         Array.from(item.querySelectorAll('.severity, .kind, .subject, .cause, .remedy'), (it) => it.textContent)),
@@ -27,7 +27,9 @@ async fn wait_for_banner(browser: &mut Browser, cluster: &Cluster, health: &str)
     wait_for("the banner equals the status", PAGE_TIMEOUT, async || {
         let status = cluster.admin_json("a", "/v1/status").await?;
         let problems: Vec<_> = status["problems"].as_array().unwrap().iter().map(words).collect();
-        let shown = browser.evaluate(VISIBLE_BANNER).await?;
+        // The page completes each command with its node's address.
+        let shown = browser.evaluate(VISIBLE_BANNER).await?.to_string();
+        let shown: Value = shown.replace(&format!(" --admin {}", cluster.node("a").admin), "").parse()?;
         ensure!(
             status["health"] == health && shown == json!([health, status["summary"], problems]),
             "{shown}\n{status}"

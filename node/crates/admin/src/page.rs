@@ -29,9 +29,11 @@ const FILES: &[(&str, &str, &str)] = &[
     file!(JAVASCRIPT, "ask.js"),
     file!(JAVASCRIPT, "backup.js"),
     file!(JAVASCRIPT, "build.js"),
+    file!(JAVASCRIPT, "calls.js"),
     file!(JAVASCRIPT, "chart.js"),
     file!(JAVASCRIPT, "circle.js"),
     file!(JAVASCRIPT, "colours.js"),
+    file!(JAVASCRIPT, "commands.js"),
     file!(JAVASCRIPT, "events.js"),
     file!(JAVASCRIPT, "failures.js"),
     file!(JAVASCRIPT, "filter.js"),
@@ -121,7 +123,7 @@ mod tests {
         let named = [quoted(html, "src=\"", '"'), quoted(html, "href=\"", '"')].concat();
         assert!(named.len() > 4, "{named:?}");
         for path in named.into_iter().filter(|path| !path.starts_with('#')) {
-            assert!(dashboard_asset(path).is_some(), "{path}");
+            assert!(dashboard_asset(&format!("/{path}")).is_some(), "{path} must be relative, for proxies");
         }
         for (path, _, script) in FILES.iter().filter(|(_, kind, _)| *kind == JAVASCRIPT) {
             for import in quoted(script, "from './", '\'') {

@@ -41,26 +41,33 @@ export async function ask(path, timeoutMs = ANSWER_MS) {
   return body;
 }
 
-/** The body of a stream of events, beginning after the event `lastId` unless that is null; `signal` ends it. */
-export async function open(path, lastId, signal) {
-  const answer = await send(path, signal, lastId === null ? {} : { 'last-event-id': lastId });
+/** The body of a stream of events; `signal` ends it. */
+export async function open(path, signal) {
+  const answer = await send(path, signal);
   if (!answer.ok) throw new Refused(`status ${answer.status}`);
   return answer.body;
 }
 
-async function send(path, signal, more = {}) {
+async function send(path, signal) {
   const token = sessionStorage.getItem(TOKEN);
-  const headers = token ? { ...more, authorization: `Bearer ${token}` } : more;
+  const headers = new Headers();
+  try {
+    if (token) headers.set('authorization', `Bearer ${token}`);
+  } catch {
+    // No header can carry this text, so it is not the node's token.
+    throw new TokenWanted();
+  }
   let answer;
   try {
-    answer = await fetch(path, { headers, signal, cache: 'no-store', credentials: 'omit', redirect: 'error' });
+    // A proxy may serve the page below a path of its own, and may need its login's cookie.
+    answer = await fetch(`.${path}`, { headers, signal, cache: 'no-store', credentials: 'same-origin', redirect: 'error' });
   } catch (error) {
     throw new Silent(`${path}: ${error.message}`);
   }
   if (answer.status === 401) {
     const body = await answer.json().catch(() => null);
     // The rejection says nothing about a token that was entered while the request was in flight.
-    if (sessionStorage.getItem(TOKEN) !== token) return send(path, signal, more);
+    if (sessionStorage.getItem(TOKEN) !== token) return send(path, signal);
     namedTokenFile = typeof body?.token_file === 'string' ? body.token_file : null;
     throw new TokenWanted();
   }

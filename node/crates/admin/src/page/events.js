@@ -17,15 +17,19 @@ const DEATHS = {
 
 let speaking = 0;
 
-/** Adds an event unless it is listed already: after an interruption the node may repeat earlier ones. */
+export function clearEvents(into) {
+  into.list.replaceChildren();
+  into.none.hidden = false;
+}
+
 export function showEvent(into, event, isNews) {
-  const known = Array.from(into.list.children).some((item) => item.dataset.event === String(event.id));
-  if (known && event.id !== undefined) return false;
   into.none.hidden = true;
-  into.list.prepend(entry(event, isNews));
+  // An event from another node may arrive after later ones.
+  const made = entry(event, isNews);
+  const earlier = Array.from(into.list.children).find((item) => item.firstChild.dateTime <= made.firstChild.dateTime);
+  into.list.insertBefore(made, earlier ?? null);
   while (into.list.children.length > SHOWN_MAX) into.list.lastElementChild.remove();
   if (isNews) speak(into.spoken, `${subject(event) ?? 'Some events'} ${words(event)}`);
-  return true;
 }
 
 /** The node that the event is about; `event.node` is the one that reported it. */

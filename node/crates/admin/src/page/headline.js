@@ -1,13 +1,13 @@
 // Says in one line what users feel, for the banner and the tab's title. The nodes decide which problems are critical.
 
-import { compareNames, list, plural } from './words.js';
+import { compareNames, list } from './words.js';
 
 const OUTAGES_NAMED = 2;
 const NAMES_MAX = 3;
 
 /**
- * Words each critical kind; the outages that users feel most directly come first. `routes` and `nodes` are noun
- * phrases, and `where` is empty if all active nodes are concerned.
+ * Words each critical kind, and the warnings about nodes. The outages that users feel most directly come first.
+ * `routes` and `nodes` are noun phrases, and `where` is empty if all active nodes are concerned.
  */
 const WORDINGS = new Map(Object.entries({
   route_down: ({ routes, where }) => `${routes.text} ${routes.is} down${where}`,
@@ -18,34 +18,39 @@ const WORDINGS = new Map(Object.entries({
   certificate_expired: ({ where }) => `The TLS certificate is not valid${where}`,
   port_unreachable: ({ where }) => `The client port is unreachable${where}`,
   node_parked: ({ nodes }) => `${capitalize(nodes.text)} ${nodes.is} parked`,
+  link_stalled: ({ nodes }) => `Calls between ${nodes.text} get no answer`,
   node_silent: ({ nodes }) => `${capitalize(nodes.text)} ${nodes.is} not answering`,
   node_overloaded: ({ nodes }) => `${capitalize(nodes.text)} ${nodes.is} overloaded`,
   disk_down: ({ where }) => `The disk is down${where}`,
   state_unsaved: ({ routes, where }) => `Changes${routes.text && ` to ${routes.text}`} are not saved${where}`,
   backup_unreadable: ({ where }) => `The backup is unreadable${where}`,
+  node_dead: ({ nodes }) => `${capitalize(nodes.text)} ${nodes.is} dead`,
+  node_restarting: ({ nodes }) => `${capitalize(nodes.text)} ${nodes.is} crashing repeatedly`,
+  node_unready: ({ nodes }) => `${capitalize(nodes.text)} ${nodes.is} not ready`,
+  node_draining: ({ nodes }) => `${capitalize(nodes.text)} ${nodes.is} draining`,
 }));
 
 /** `status` is the answer of /v1/status, or null if there is none. */
 export function headline(status) {
   if (!status) return 'The status is unknown';
   const sentences = outages(status).map(describe);
-  if (sentences.length === 0) return status.health === 'ok' ? 'No problems' : plural(status.problems.length, 'problem');
+  if (sentences.length === 0) return 'No problems';
   const rest = sentences.length - OUTAGES_NAMED;
   return sentences.slice(0, OUTAGES_NAMED).join('. ') + (rest > 0 ? ` (and ${rest} more)` : '');
 }
 
-/** Returns one outage for each critical kind and set of nodes, with the subjects that have it. */
-function outages({ problems, survival }) {
+/** Returns one outage for each kind and set of nodes, with the subjects that have it. Only the worst severity counts. */
+function outages({ health, problems, survival }) {
   const active = survival ? [...survival.may_drain, ...Object.keys(survival.drain_risks)] : [];
-  const critical = problems.filter(({ severity }) => severity === 'critical');
+  const worst = problems.filter(({ severity }) => severity === health);
   const found = new Map();
-  for (const { kind, subject } of critical) {
+  for (const { kind, severity, subject } of worst) {
     // A route has several problems if its replicas or the nodes fail for different causes.
-    const same = critical.filter((other) => other.kind === kind && other.subject === subject);
+    const same = worst.filter((other) => other.kind === kind && other.subject === subject);
     const nodes = [...new Set(same.flatMap((problem) => problem.nodes))].sort(compareNames);
     const key = JSON.stringify([kind, nodes]);
     const isEverywhere = active.length > 0 && active.every((node) => nodes.includes(node));
-    if (!found.has(key)) found.set(key, { kind, nodes, isEverywhere, subjects: new Set() });
+    if (!found.has(key)) found.set(key, { kind, severity, nodes, isEverywhere, subjects: new Set() });
     if (subject) found.get(key).subjects.add(subject);
   }
   const kinds = [...WORDINGS.keys()];
@@ -53,13 +58,13 @@ function outages({ problems, survival }) {
   return [...found.values()].sort((one, other) => rank(one) - rank(other));
 }
 
-function describe({ kind, nodes: names, isEverywhere, subjects }) {
+function describe({ kind, severity, nodes: names, isEverywhere, subjects }) {
   const routes = nounPhrase([...subjects], '', 'routes');
   const nodes = nounPhrase(names, names.length === 1 ? 'node ' : 'nodes ', 'nodes');
   const where = isEverywhere || names.length === 0 ? '' : ` at ${nodes.text}`;
   if (WORDINGS.has(kind)) return WORDINGS.get(kind)({ routes, nodes, where });
-  // A newer node has reported this kind. Its subject may be something other than a route.
-  return `Critical: ${kind.replaceAll('_', ' ')}${subjects.size === 1 ? ` (${routes.text})` : ''}${where}`;
+  // The subject may be something other than a route.
+  return `${capitalize(severity)}: ${kind.replaceAll('_', ' ')}${subjects.size === 1 ? ` (${routes.text})` : ''}${where}`;
 }
 
 /** Lists a few names, or counts many, with the verbs that agree. */

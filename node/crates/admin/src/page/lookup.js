@@ -2,10 +2,14 @@
 
 import { figure, make } from './build.js';
 import { swatch } from './colours.js';
+import { callerLink } from './filter.js';
 import { list, moment, percent } from './words.js';
 
+// A whole id is a secret, so it stays out of the URL and the browser's history.
+const STORED = 'ringway-lookup';
+
 /** The kind and text being looked up, or null. */
-let asked = null;
+let asked = JSON.parse(sessionStorage.getItem(STORED));
 
 export function lookupPath() {
   if (asked === null) return null;
@@ -15,18 +19,18 @@ export function lookupPath() {
 
 /** Calls `begun()` when another id or key is submitted. */
 export function listenToLookups(form, begun) {
+  if (asked !== null) {
+    form.elements.look.value = asked.text;
+    form.elements.kind.value = asked.kind;
+  }
   form.addEventListener('submit', (event) => {
     event.preventDefault();
     const text = form.elements.look.value.trim();
     if (text === '') return;
     asked = { kind: form.elements.kind.value, text };
+    sessionStorage.setItem(STORED, JSON.stringify(asked));
     begun();
   });
-  // All session ids begin with "rw1.", so the kind of a pasted text can be chosen automatically.
-  form.elements.look.addEventListener('paste', () => setTimeout(() => {
-    const isId = form.elements.look.value.trim().startsWith('rw1.');
-    form.elements.kind.value = isId ? 'session' : 'key';
-  }));
 }
 
 let written = null;
@@ -39,12 +43,16 @@ export function showFound(into, found) {
   const owner = make('span');
   figure(owner, 'owner', found.owner, found.owner ?? undefined);
   if (found.owner !== null) owner.prepend(swatch(found.owner));
+  const others = (found.successors ?? []).filter((name) => name !== found.owner);
   const facts = [
     ['State', fact('state', found.state)],
+    ['Caller', found.caller ? callerLink(found) : '–'],
+    ['Route', fact('route', found.route)],
+    ['Replica', fact('replica', found.replica)],
     ['Owner', owner],
     ['Home', fact('home', found.home)],
     ['Epoch', fact('epoch', found.epoch)],
-    ['Next on the ring', fact('successors', found.successors?.length ? found.successors.join(' ') : null, list(found.successors ?? []))],
+    ['Next on the ring', fact('successors', others.length > 0 ? others.join(' ') : null, list(others))],
     ['Place on the ring', fact('position', found.position, percent(found.position ?? 0))],
     ...(found.members ?? []).map(member),
   ];
@@ -70,10 +78,10 @@ function entry({ at, node, level, msg, ...facts }) {
   );
 }
 
-/** Shows why the node refused the lookup. */
-export function showRefusal(into, words) {
+/** Replaces the result with the reason that there is none. */
+export function showNoResult(into, words, tone) {
   written = null;
-  into.replaceChildren(make('p', { class: 'bad' }, words));
+  into.replaceChildren(make('p', { class: tone }, words));
 }
 
 function fact(name, value, text) {

@@ -6,18 +6,20 @@ import { showActivity } from './activity.js';
 import { hasToken, keepToken, tokenFile } from './ask.js';
 import { showBackup } from './backup.js';
 import { say } from './build.js';
+import { callsPath, showCalls } from './calls.js';
 import { colour } from './colours.js';
-import { showEvent } from './events.js';
+import { learnOwnAddress, showDrainCommands } from './commands.js';
+import { clearEvents, showEvent } from './events.js';
 import { failuresPath, listenToFailures, showFailures } from './failures.js';
-import { chosenCaller, listenToFilter, nameFilter, showFilter } from './filter.js';
+import { chosenCaller, filterQuery, listenToFilter, nameFilter, showFilter } from './filter.js';
 import { keepTablesFitted } from './fit.js';
 import { showForwards } from './forwards.js';
-import { listenToLookups, lookupPath, showFound, showRefusal } from './lookup.js';
-import { isLarge, needsFullWidth, showDown, showMembers } from './members.js';
+import { listenToLookups, lookupPath, showFound, showNoResult } from './lookup.js';
+import { isLarge, needsFullWidth, showDown, showMembers, showOtherPages } from './members.js';
 import { drawRing, listenToRing } from './ring.js';
 import { showRoutes } from './routes.js';
 import { serversPath, showMemory, showServers } from './servers.js';
-import { sessionsPath, showSessions, turnPages } from './sessions.js';
+import { returnToFirstPage, sessionsPath, showSessions, turnPages } from './sessions.js';
 import { Source } from './source.js';
 import { showStates } from './states.js';
 import { showStatus } from './status.js';
@@ -27,23 +29,25 @@ import { showTotals, showZones } from './totals.js';
 import { showUpstreams } from './upstreams.js';
 import { showNoUser, showUser, showUsers, userPath, usersPath } from './users.js';
 import { currentView, listenToViews, openView } from './views.js';
-import { time } from './words.js';
+import { compareNames, time } from './words.js';
 
 const at = (id) => document.getElementById(id);
 const last = {
   status: null, members: null, ring: null, traffic: null, lookup: null, routes: null, failures: null, users: null, user: null,
-  upstreams: null, sessions: null, servers: null, states: null, stderr: null,
+  upstreams: null, sessions: null, servers: null, states: null, stderr: null, calls: null,
 };
 window.ringway = { last };
 
 /** The node that is highlighted on the ring, or null. */
 let picked = null;
-/** The caller whose data the service view shows, or null for all. */
-let shownCaller = null;
+/** The filter that the service view's data follows, as a query. */
+let shownFilter = '';
 /** Since when the node has not answered, or null. */
 let silentSince = null;
-/** The same for each resource. */
+/** The same for each resource, and for the events. */
 const staleSince = {};
+/** Whether the page waits for the list of members, which gives each node its colour before anything else names it. */
+let isStarting = true;
 
 // For resources that make every node report all its sessions, copies or minutes.
 const COSTLY_PAUSE_MS = 10_000;
@@ -64,6 +68,7 @@ const sources = {
   traffic: new Source({ path: () => '/v1/traffic', show: showAll('traffic'), told: toldOf('traffic') }),
   routes: serviceSource('routes', () => '/v1/routes?history=1', COSTLY_PAUSE_MS),
   failures: serviceSource('failures', () => failuresPath(parts('failures'))),
+  calls: serviceSource('calls', () => callsPath(callsParts())),
   users: serviceSource('users', usersPath, COSTLY_PAUSE_MS),
   user: serviceSource('user', userPath, COSTLY_PAUSE_MS, toldOfUser),
   upstreams: detailSource('upstreams', () => '/v1/upstreams'),
@@ -92,8 +97,8 @@ function detailSource(name, path, pauseMs) {
 function showAll(name) {
   return (json) => {
     last[name] = json;
-    const members = { head: at('members-head'), body: at('members') };
     if (['status', 'routes', 'failures', 'user'].includes(name)) showActivity(parts('activity'), last);
+    if (['status', 'members'].includes(name)) showDrainCommands({ card: at('drain-card'), body: at('drain') }, last);
     switch (name) {
       case 'status':
         showStatus(statusParts(), json);
@@ -103,6 +108,9 @@ function showAll(name) {
       case 'failures':
         showFailures(parts(name), json);
         break;
+      case 'calls':
+        showCalls(callsParts(), json);
+        break;
       case 'users':
         showUsers({ ...parts(name), total: at('users-total'), suggestions: at('callers') }, json);
         break;
@@ -111,7 +119,8 @@ function showAll(name) {
         nameFilter(at('filter'), json);
         break;
       case 'members':
-        json.members.forEach((member) => colour(member.name));
+        json.members.map((member) => member.name).sort(compareNames).forEach(colour);
+        learnOwnAddress(json.members);
         say(at('seen-by'), json.members.find((member) => member.self)?.name ?? 'this node');
         say(at('view'), json.view);
         say(at('wire'), String(json.wire));
@@ -123,20 +132,20 @@ function showAll(name) {
         drawRing(at('ring'), { members: json.members });
         showZones(at('zones'), json.zone_loss);
         showTotals(at('totals'), json.members, last.traffic);
-        showMembers(members, last, picked, pick);
+        showNodes();
         break;
       case 'ring':
-        showMembers(members, last, picked, pick);
+        showNodes();
         drawRing(at('ring'), { ring: json });
         break;
       case 'traffic':
         if (last.members) showTotals(at('totals'), last.members.members, json);
-        showMembers(members, last, picked, pick);
+        showNodes();
         showForwards({ head: at('forwards-head'), body: at('forwards') }, json);
         drawRing(at('ring'), { traffic: json });
         break;
       case 'upstreams':
-        showUpstreams({ head: at('upstreams-head'), body: at('upstreams'), none: at('upstreams-none') }, json);
+        showUpstreams({ head: at('upstreams-head'), body: at('upstreams'), none: at('upstreams-none'), retired: at('retired') }, json);
         break;
       case 'sessions':
         showSessions(sessionsParts(), json, lookUp);
@@ -165,6 +174,18 @@ function showAll(name) {
 
 function parts(name) {
   return { title: at(`${name}-title`), head: at(`${name}-head`), body: at(name), note: at(`${name}-note`), more: at(`${name}-more`) };
+}
+
+function showNodes() {
+  showMembers({ head: at('members-head'), body: at('members') }, last, { picked, isSilent: silentSince !== null }, pick);
+}
+
+function callsParts() {
+  return { ...parts('calls'), choice: at('calls-by') };
+}
+
+function eventsParts() {
+  return { list: at('events'), none: at('events-none'), spoken: at('spoken') };
 }
 
 function statusParts() {
@@ -201,7 +222,7 @@ function lookUp(id) {
 /** Highlights a node on the ring, or ends that. */
 function pick(name) {
   picked = picked === name ? null : name;
-  showMembers({ head: at('members-head'), body: at('members') }, last, picked, pick);
+  showNodes();
   drawRing(at('ring'), { picked });
   if (picked !== null && needsFullWidth(last.members.members)) at('ring').scrollIntoView({ block: 'nearest' });
 }
@@ -214,13 +235,20 @@ function toldOfNode(outcome) {
   document.body.classList.toggle('old', silentSince !== null);
   at('silence').hidden = silentSince === null;
   at('pulse').className = silentSince === null ? 'pulse good' : 'pulse bad';
+  if (wasSilent !== (silentSince !== null)) {
+    showNodes();
+    showOtherPages(at('other-pages'), last.members?.members ?? []);
+  }
   if (silentSince !== null) {
-    say(at('silence'), `This node has not answered since ${time(silentSince)}; trying again. The figures below are from before.`);
+    forgetStatus();
+    say(at('silence-text'), `This node has not answered since ${time(silentSince)}; trying again. The figures below are from before.`);
     say(at('pulse-text'), `no answer since ${time(silentSince)}`);
     return undefined;
   }
   say(at('pulse-text'), `live, as of ${time(new Date())}`);
-  if (wasSilent) everythingNow();
+  if (wasSilent || isStarting) everythingNow();
+  if (isStarting) events.start();
+  isStarting = false;
   return undefined;
 }
 
@@ -259,38 +287,50 @@ function forgetUser(why) {
   showNoUser(parts('user'), why);
 }
 
-/** Removes the previous caller's data at once, so that it never appears under another name. */
+/** Removes the previous filter's data at once, so that it never appears under another name. */
 function applyFilter() {
-  if (shownCaller === chosenCaller()) return;
-  shownCaller = chosenCaller();
+  if (shownFilter === String(filterQuery())) return;
+  shownFilter = String(filterQuery());
   showFilter(at('filter'));
-  at('users-card').hidden = shownCaller !== null;
-  at('user-card').hidden = shownCaller === null;
+  at('users-card').hidden = chosenCaller() !== null;
+  at('user-card').hidden = chosenCaller() === null;
   forgetUser('Asking…');
   showAll('failures')(null);
+  showAll('calls')(null);
+  returnToFirstPage();
+  last.sessions = null;
+  at('sessions').replaceChildren();
   // The link or button that had the focus may be gone.
-  if (!at('caller').matches(':focus')) at('filter').focus();
+  if (!at('filter').querySelector('input:focus')) at('filter').focus();
 }
 
 function toldOfLookup(outcome, error) {
   if (outcome === 'token') return askForToken();
-  if (outcome === 'refused') showRefusal(at('found'), `The node refused the lookup: ${error.message}.`);
+  if (outcome === 'refused') forgetLookup(`The node refused the lookup: ${error.message}.`, 'bad');
+  if (outcome === 'silent') forgetLookup('No result: this node does not answer. Trying again.', 'bad');
   return undefined;
+}
+
+/** An earlier result may be about another id, or about an owner that is gone. */
+function forgetLookup(why, tone) {
+  last.lookup = null;
+  showNoResult(at('found'), why, tone);
+  drawRing(at('ring'), { found: null });
 }
 
 function toldOfEvents(state) {
   if (state === 'token') return askForToken();
-  say(at('events-state'), state === 'lost' ? `interrupted since ${time(new Date())}; trying again` : '');
+  if (state === 'open') clearEvents(eventsParts());
+  staleSince.events = state === 'lost' ? staleSince.events ?? new Date() : null;
+  say(at('events-state'), staleSince.events ? `interrupted since ${time(staleSince.events)}; trying again` : '');
   return undefined;
 }
 
 /** Shows an event. If it is not older than the page, everything is polled again. */
 function heard(event) {
-  const into = { list: at('events'), none: at('events-none'), spoken: at('spoken') };
   const isNews = event.at === undefined || event.at >= performance.timeOrigin;
-  if (showEvent(into, event, isNews) && isNews) {
-    for (const source of Object.values(sources)) source.soon();
-  }
+  showEvent(eventsParts(), event, isNews);
+  if (isNews) Object.values(sources).forEach((source) => source.soon());
 }
 
 function everythingNow() {
@@ -320,9 +360,8 @@ function begin() {
   at('token-form').hidden = true;
   at('main').hidden = false;
   showTitle();
+  isStarting = true;
   sources.members.now();
-  everythingNow();
-  events.start();
 }
 
 at('token-form').addEventListener('submit', (event) => {
@@ -340,7 +379,14 @@ listenToViews(() => {
 listenToRing(at('ring'), pick);
 listenToFilter(at('filter'));
 listenToFailures(parts('failures'), () => sources.failures.now());
-listenToLookups(at('look-form'), () => sources.lookup.now());
+listenToLookups(at('look-form'), () => {
+  forgetLookup('Asking…', 'soft');
+  sources.lookup.now();
+});
+at('calls-by').addEventListener('change', () => {
+  showAll('calls')(null);
+  sources.calls.now();
+});
 at('servers-sort').addEventListener('change', () => sources.servers.now());
 turnPages(sessionsParts(), () => sources.sessions.now());
 document.addEventListener('visibilitychange', () => {

@@ -7,10 +7,11 @@ import { compareNames, count, list, percent } from './words.js';
 
 const COLUMNS = [
   ['Node'], ['Phase'], ['Zone', 'zone'], ['Share', 'number'], ['Live', 'number'], ['Idle', 'number'], ['Streams', 'number'],
-  ['Children', 'number'], ['Requests', 'number'], ['Lease'], ['Address', 'spare'], ['Version', 'spare'],
+  ['Children', 'number'], ['Requests', 'number'], ['Lease'], ['Clients', 'spare'], ['Admin', 'spare'],
+  ['Version', 'spare'],
 ];
 
-const SIGNS = { active: '●', joining: '◐', draining: '◌', parked: '■', silent: '?', left: '○', dead: '✕' };
+const SIGNS = { active: '●', joining: '◐', draining: '◌', parked: '■', silent: '?', unknown: '?', left: '○', dead: '✕' };
 
 /** A member's phase, or the condition that matters more than its phase. */
 export const shownPhase = (member) => ['left', 'silent', 'parked'].find((key) => member[key]) ?? member.phase;
@@ -35,16 +36,24 @@ export function showDown(into, members) {
   shorten(into.body, into.more, SMALL_CLUSTER_MAX, 'nodes that are down');
 }
 
-/** Calls `pick(name)` when a node's name is clicked. */
-export function showMembers(into, { members, ring, traffic }, picked, pick) {
+/** Links to the other nodes' pages, for the time when this node does not answer. */
+export function showOtherPages(into, members) {
+  const others = members.filter((member) => !member.self && member.dashboard && member.phase !== 'dead');
+  const links = others.slice(0, SMALL_CLUSTER_MAX).flatMap(({ name, dashboard }) => [' ', make('a', { href: dashboard }, name)]);
+  into.replaceChildren(...(links.length > 0 ? ['Try the page of another node:', ...links] : []));
+}
+
+/** Calls `pick(name)` when a node's name is clicked. `isSilent` is whether the node of this page has stopped answering. */
+export function showMembers(into, { members, ring, traffic }, { picked, isSilent }, pick) {
   head(into.head, COLUMNS);
   into.body.parentElement.classList.toggle('zoned', (members?.members ?? []).some((member) => member.zone));
   const shares = new Map((ring?.nodes ?? []).map((node) => [node.name, node.share]));
   const own = new Map((traffic?.nodes ?? []).map((node) => [node.name, node]));
   keyed(into.body, ordered(members?.members ?? []), (member) => member.name, (member) => row(member, pick), (child, member) => {
     // A dead node's last counters are outdated, even before the next poll drops them.
-    const counted = member.phase === 'dead' ? undefined : own.get(member.name);
+    const counted = member.phase === 'dead' || isSilent ? undefined : own.get(member.name);
     fill(child, member, shares.get(member.name), counted, picked === member.name);
+    fillPhase(child.cells[1], member, isSilent);
   });
 }
 
@@ -64,13 +73,10 @@ function row(member, pick) {
 }
 
 function fill(made, member, share, own, pressed) {
-  const [name, phase, zone, part, live, idle, streams, children, requests, lease, listen, version] = made.cells;
+  const [name, , zone, part, live, idle, streams, children, requests, lease, listen, admin, version] = made.cells;
   name.firstChild.setAttribute('aria-pressed', String(pressed));
   name.querySelector('.self').hidden = !member.self;
   say(name.querySelector('.differs'), member.differs?.length > 0 ? `${list(member.differs)} differ` : '');
-  const shown = shownPhase(member);
-  phase.className = `phase ${shown}`;
-  figure(phase, 'phase', member.phase, `${SIGNS[shown] ?? '?'} ${shown}`);
   figure(zone, 'zone', member.zone);
   figure(part, 'share', share, share === undefined ? '' : percent(share));
   const figures = [
@@ -81,5 +87,16 @@ function fill(made, member, share, own, pressed) {
   figure(lease, 'leased', own?.leased, own?.leased ? 'held' : 'not held');
   lease.className = own?.leased === false ? 'warn' : '';
   figure(listen, 'listen', member.listen);
+  if (admin.dataset.value !== member.admin) {
+    figure(admin, 'admin', member.admin);
+    if (member.dashboard && !member.self) admin.replaceChildren(make('a', { href: member.dashboard }, member.admin));
+  }
   figure(version, 'version', member.version);
+}
+
+function fillPhase(cell, member, isSilent) {
+  const unanswered = member.self ? 'silent' : 'unknown';
+  const shown = isSilent ? unanswered : shownPhase(member);
+  cell.className = `phase ${shown}`;
+  figure(cell, 'phase', member.phase, `${SIGNS[shown] ?? '?'} ${shown}`);
 }

@@ -3,13 +3,13 @@
 
 import { figure, head, keyed, make, say } from './build.js';
 import { swatch } from './colours.js';
-import { linkCaller } from './filter.js';
+import { filterQuery, linkCaller } from './filter.js';
 import { callerOf, count, duration, plural, size } from './words.js';
 
 const LIMIT = 25;
 
 const COLUMNS = [
-  ['Session'], ['Caller', 'cut'], ['Route'], ['Owner'], ['State'], ['Epoch', 'number'], ['Age', 'number'], ['Idle for', 'number'],
+  ['Session'], ['Caller', 'cut'], ['Route'], ['Replica', 'mono'], ['Owner'], ['State'], ['Epoch', 'number'], ['Age', 'number'], ['Idle for', 'number'],
   ['Streams', 'number'], ['Saved', 'number'], ['Client'], ['Protocol', 'spare'],
 ];
 
@@ -20,9 +20,17 @@ let next = null;
 const expanded = new Set();
 
 export function sessionsPath() {
-  const after = begins.at(-1);
-  const place = after === null ? '' : `&after=${encodeURIComponent(after)}`;
-  return `/v1/sessions?scope=cluster&group=1&limit=${LIMIT}${place}`;
+  const query = filterQuery();
+  // A session has no tool.
+  query.delete('tool');
+  query.set('group', 1);
+  query.set('limit', LIMIT);
+  if (begins.at(-1) !== null) query.set('after', begins.at(-1));
+  return `/v1/sessions?${query}`;
+}
+
+export function returnToFirstPage() {
+  begins = [null];
 }
 
 /** Calls `turned()` when another page is chosen. */
@@ -31,7 +39,7 @@ export function turnPages({ first, back, forward }, turned) {
     change();
     turned();
   };
-  first.addEventListener('click', turn(() => { begins = [null]; }));
+  first.addEventListener('click', turn(returnToFirstPage));
   back.addEventListener('click', turn(() => { if (begins.length > 1) begins.pop(); }));
   forward.addEventListener('click', turn(() => { if (next !== null) begins.push(next); next = null; }));
 }
@@ -83,7 +91,7 @@ function foldMembers(body) {
 }
 
 function fill(made, session) {
-  const [, caller, route, owner, state, epoch, age, idle, streams, saved, client, protocol] = made.cells;
+  const [, caller, route, replica, owner, state, epoch, age, idle, streams, saved, client, protocol] = made.cells;
   made.dataset.memberOf = session.member_of ?? '';
   made.classList.toggle('member', Boolean(session.member_of));
   figure(caller, 'caller', session.caller, callerOf(session));
@@ -107,6 +115,7 @@ function fill(made, session) {
   }
   figure(route, 'route', session.route);
   route.className = 'mono';
+  figure(replica, 'replica', session.replica);
   figure(client, 'client', session.client);
   // A client chooses its name, which may be long: the style cuts it off, the tooltip shows all.
   client.className = 'cut';

@@ -1,6 +1,7 @@
 // The banner, which shows the answer of /v1/status. The nodes decide what is a problem.
 
 import { keyed, make, say } from './build.js';
+import { forThisNode } from './commands.js';
 import { callerLink } from './filter.js';
 import { headline } from './headline.js';
 import { shorten } from './shorten.js';
@@ -14,7 +15,7 @@ export function showStatus(into, status) {
   into.banner.dataset.health = status?.health ?? 'unknown';
   const lead = headline(status);
   say(into.headline, lead);
-  // Without an outage, the summary's first sentence would repeat the headline.
+  // Without a problem, the summary's first sentence would repeat the headline.
   say(into.summary, status?.summary.replace(`${lead}. `, '') ?? 'This node does not report its status. Trying again.');
   const key = ({ kind, subject, failures }) => JSON.stringify([kind, subject, failures?.reason]);
   keyed(into.problems, status?.problems ?? [], key, entry, fill);
@@ -42,7 +43,8 @@ function fill(item, problem) {
 
 /** Sets the text between backticks as code. */
 function sayWithCommands(element, text) {
-  if (element.dataset.text === text) return;
-  element.dataset.text = text;
-  element.replaceChildren(...text.split(/`([^`]+)`/).map((piece, index) => make(index % 2 === 0 ? 'span' : 'code', {}, piece)));
+  const pieces = text.split(/`([^`]+)`/).map((piece, index) => (index % 2 === 0 ? piece : forThisNode(piece)));
+  if (element.dataset.text === pieces.join('`')) return;
+  element.dataset.text = pieces.join('`');
+  element.replaceChildren(...pieces.map((piece, index) => make(index % 2 === 0 ? 'span' : 'code', {}, piece)));
 }

@@ -1,5 +1,5 @@
 // Reads server-sent events with fetch, because EventSource can't send an Authorization header. A stream that ends is
-// opened again after a growing pause.
+// opened again after a growing pause, and then begins with all recent events: the node may have restarted, and learned of them anew.
 
 import { open, TokenWanted } from './ask.js';
 
@@ -14,7 +14,6 @@ export class Stream {
   #aborting = null;
   #timer = 0;
   #failures = 0;
-  #lastId = null;
 
   /** `heard(json)` gets each event's data, `told('open' | 'lost' | 'token')` the state of the stream. */
   constructor({ path, heard, told }) {
@@ -30,7 +29,7 @@ export class Stream {
   async #follow(aborting) {
     this.#aborting = aborting;
     try {
-      const body = await open(this.path, this.#lastId, aborting.signal);
+      const body = await open(this.path, aborting.signal);
       this.#failures = 0;
       this.told('open');
       await this.#read(body.getReader(), aborting);
@@ -65,10 +64,8 @@ export class Stream {
   }
 
   #pass(event) {
-    const lines = event.split(/\r?\n/);
-    const field = (name) => lines.filter((line) => line.startsWith(`${name}:`)).map((line) => line.slice(name.length + 1).trimStart());
-    this.#lastId = field('id').at(-1) ?? this.#lastId;
-    const data = field('data').join('\n');
+    const lines = event.split(/\r?\n/).filter((line) => line.startsWith('data:'));
+    const data = lines.map((line) => line.slice('data:'.length)).join('\n');
     if (data !== '') this.heard(JSON.parse(data));
   }
 }

@@ -1,6 +1,7 @@
 // The table of the servers behind the nodes.
 
-import { emptyRow, figure, head, keyed, say } from './build.js';
+import { emptyRow, figure, head, keyed, make, say } from './build.js';
+import { whoOf } from './filter.js';
 import { count, duration, list } from './words.js';
 
 const COLUMNS = [
@@ -15,6 +16,19 @@ export function showUpstreams(into, { upstreams }) {
   const key = ({ route, upstream, address }) => JSON.stringify([route, upstream, address]);
   keyed(into.body, upstreams, key, () => emptyRow(COLUMNS), fill);
   into.none.hidden = upstreams.length > 0;
+  const retired = upstreams.filter(({ users }) => users?.length > 0);
+  keyed(into.retired, retired, key, () => make('li', {}, make('p'), make('ul', { class: 'inline' })), fillRetired);
+}
+
+/** Lists who still uses a retired server. The node names only the most recently active. */
+function fillRetired(item, { route, upstream, address, users, sessions_in_use: sessions, callers }) {
+  const more = sessions + callers - users.length;
+  const rest = more > 0 ? `, besides ${count(more)} less recently active` : '';
+  say(item.firstChild, `Still using the retired ${upstream}${address ? ` at ${address}` : ''} of ${route}${rest}:`);
+  const create = (user) => make('li', {}, whoOf({ ...user, client: user.address ?? user.session }), ' ', make('small'));
+  keyed(item.lastChild, users, (user) => user.session ?? user.key, create, (entry, user) => {
+    say(entry.lastChild, `idle ${duration(user.idle_s)}`);
+  });
 }
 
 function fill(made, seen) {

@@ -1,6 +1,7 @@
 // The users that have sessions, and what the cluster has of the chosen one.
 
 import { keyed, make, say } from './build.js';
+import { forThisNode, shellWord } from './commands.js';
 import { callerLink, chosenCaller } from './filter.js';
 import { callerOf, count, duration, list, plural, size } from './words.js';
 
@@ -32,8 +33,9 @@ export function showUser(into, user) {
   // This list includes the members of merged sessions, so its length would mislead.
   const sessions = user.sessions.length > 0 ? `at ${distinct(user.sessions, 'route') || 'removed routes'}` : 'none';
   const facts = [
-    ['Access', user.admitted_by ?? keys], ['Sessions', sessions], ['Servers', describe(user.servers)],
+    ['Access', user.blocked ? 'blocked by an operator' : user.admitted_by ?? keys], ['Sessions', sessions], ['Servers', describe(user.servers)],
     ['Homes', describe(user.homes)], ['States', describe(user.states)],
+    [user.blocked ? 'To unblock' : 'To block', forThisNode(`ringway ${user.blocked ? 'unblock' : 'block'} ${shellWord(user.caller_name ?? user.caller)}`)],
   ];
   const create = ([title]) => make('div', {}, make('dt', {}, title), make('dd'));
   keyed(into.body, facts, ([title]) => title, create, (fact, [, text]) => say(fact.lastChild, text));

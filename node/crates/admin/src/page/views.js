@@ -12,6 +12,11 @@ export const viewParameter = (name) => parameters.get(name);
 /** Calls `changed()` when the fragment changes. */
 export function listenToViews(changed) {
   showView();
+  // The link's fragment would replace that of the view.
+  document.querySelector('.skip').addEventListener('click', (event) => {
+    event.preventDefault();
+    document.getElementById('main').focus();
+  });
   window.addEventListener('hashchange', () => {
     showView();
     changed();
@@ -25,7 +30,6 @@ export function openView(name) {
 
 function showView() {
   const [named, query] = (location.hash.slice(1) || VIEWS[0]).split('?');
-  // The skip link's fragment names no view.
   if (VIEWS.includes(named)) [current, parameters] = [named, new URLSearchParams(query)];
   for (const name of VIEWS) {
     document.getElementById(`${name}-view`).hidden = name !== current;
