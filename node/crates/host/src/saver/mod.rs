@@ -451,7 +451,9 @@ impl Saver<'_> {
         }
 
         actor.update(|machine| machine.gate.is_paused = true);
-        if is_lagging || !has_calls {
+        // A folder that has vanished shows no unsaved change, and a failed disk looks the same.
+        let undoes_idle_change = !has_calls && !matches!(error, StateError::FolderGone);
+        if is_lagging || undoes_idle_change {
             let _ = self.checkout.begin_save().await.commit(None, true).await; // no failed call reports this loss
         }
 

@@ -295,6 +295,23 @@ async fn call_exceeding_max_state_bytes_is_rolled_back() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn idle_servers_rollback_is_a_loss_only_if_it_undoes_a_change() {
+    let grow = |file: &Path| fs::write(file, "x".repeat(10_000));
+    let vanish = |file: &Path| fs::remove_dir_all(file.parent().expect("a folder"));
+    for (fault, is_loss) in [(grow as fn(&Path) -> _, true), (vanish, false)] {
+        let (cluster, harness) =
+            start_with_saved_file(StatePolicy { len_max: 1_000, ..StatePolicy::default() }).await;
+        fault(&harness.file).expect("changed");
+        sleep(Duration::from_secs(10)).await;
+        drop(harness);
+
+        let checkout = cluster.check_out('b').await.expect("open");
+        assert_eq!(checkout.is_incomplete, is_loss);
+        assert_eq!(fs::read_to_string(file(&checkout)).expect("restored"), "first");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn loss_within_max_state_lag_is_reported_once() {
     let (cluster, mut harness) =
         start_with_saved_file(StatePolicy { lag: Duration::from_secs(2), ..StatePolicy::default() }).await;
