@@ -1,8 +1,9 @@
 //! Tests `ringway block` and `ringway unblock`.
 
+use cluster_tests::real::binaries::ringway;
 use cluster_tests::real::http::Client;
 use cluster_tests::real::mcp::call;
-use cluster_tests::real::{Cluster, Issuer, Plan, Route, Session, Upstream, issuer};
+use cluster_tests::real::{Cluster, Issuer, Plan, Route, Session, Upstream, issuer, prepared};
 use serde_json::json;
 
 use super::story::TIMEOUT;
@@ -57,6 +58,24 @@ async fn block_takes_effect_at_once_at_all_nodes_and_keeps_the_session() {
     }
     cluster.run_cli("c", &["unblock", "bob"]).await.assert_code(0);
     bob.assert_counts(&urls, 4).await;
+}
+
+#[tokio::test]
+#[ignore = "needs version 0.8.0"]
+async fn node_of_0_8_0_is_named_as_still_admitting() {
+    let (mut office, _upstream) = start(2).await;
+    let bob = office.open("bob", &office.cluster.url("a")).await.unwrap();
+    let cluster = &mut office.cluster;
+    cluster.set_program(prepared::ringway("0.8.0").unwrap());
+    cluster.join("c").await.unwrap();
+    cluster.set_program(ringway().await.unwrap());
+
+    for command in [&["block", "bob"][..], &["remove-user", "bob", "--yes"]] {
+        let printed = cluster.run_cli("a", command).await.assert_code(1).stdout;
+        assert!(printed.contains("admit blocked users until their upgrade: c."), "{printed}");
+    }
+    assert!(is_refused(cluster, "b", &bob).await && !is_refused(cluster, "c", &bob).await);
+    cluster.run_cli("a", &["unblock", "bob"]).await.assert_code(0);
 }
 
 #[tokio::test]

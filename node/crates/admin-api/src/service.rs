@@ -222,10 +222,25 @@ pub struct BlockChange {
     pub blocked: bool,
     /// The nodes that have not confirmed the change. Each gets it when it is back in touch.
     pub unreachable: Vec<String>,
+    /// The nodes whose release has no blocks. Each gets the change with its upgrade.
+    pub outdated: Vec<String>,
     /// The nodes that don't run. Each gets the change when it starts beside one that has it.
     pub stopped: Vec<String>,
     /// The nodes that apply the change, but could not write it to their `state_dir`.
     pub unsaved: Vec<String>,
+}
+
+impl BlockChange {
+    /// Returns a sentence for each reason why the change may not hold at a running node.
+    pub fn shortfalls(&self) -> Vec<String> {
+        let reasons = [
+            (&self.unreachable, "have not confirmed the change, and follow when they are back in touch"),
+            (&self.outdated, "run an older release, and admit blocked users until their upgrade"),
+            (&self.unsaved, "could not save the change, so a restart of all nodes may undo it"),
+        ];
+        let applying = reasons.into_iter().filter(|(nodes, _)| !nodes.is_empty());
+        applying.map(|(nodes, reason)| format!("These nodes {reason}: {}.", nodes.join(", "))).collect()
+    }
 }
 
 /// `GET` and `DELETE /v1/accounts`.

@@ -54,7 +54,9 @@ pub(super) async fn set(
     name: Option<String>,
     blocked: bool,
 ) -> BlockChange {
-    let (answers, unreachable) = admin.blocks.set(caller, name.clone(), !blocked).await.into_parts();
+    let answers = admin.blocks.set(caller, name.clone(), !blocked).await;
+    let older = answers.older.clone();
+    let (answers, missing) = answers.into_parts();
     let shown = name.clone().unwrap_or_else(|| caller.to_string());
     tracing::info!(
         caller = shown,
@@ -66,7 +68,9 @@ pub(super) async fn set(
         caller: caller.to_string(),
         caller_name: name,
         blocked,
-        unreachable: unreachable.iter().map(ToString::to_string).collect(),
+        unreachable: missing.difference(&older).map(ToString::to_string).collect(),
+        // Such a node admits everybody, which is all that a lifted block asks.
+        outdated: if blocked { older.iter().map(ToString::to_string).collect() } else { Vec::new() },
         stopped: membership::stopped_nodes(admin).iter().map(ToString::to_string).collect(),
         unsaved: unsaved.collect(),
     }

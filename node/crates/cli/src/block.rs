@@ -28,19 +28,15 @@ pub(super) fn set(args: &AdminArgs, name: &str, is_blocked: bool) -> Result<(), 
     let response = build_runtime()?.block_on(admin.fetch_without_timeout(method, &path, String::new()))?;
     let change: BlockChange = api::decode(response.clone())?;
     print_result(args, &response, &describe(&change))?;
-    if change.unreachable.is_empty() && change.unsaved.is_empty() { Ok(()) } else { Err(CliError::Reported) }
+    if change.shortfalls().is_empty() { Ok(()) } else { Err(CliError::Reported) }
 }
 
-fn describe(
-    BlockChange { caller, caller_name, blocked, unreachable, stopped, unsaved }: &BlockChange,
-) -> String {
+fn describe(change: &BlockChange) -> String {
+    let BlockChange { caller, caller_name, blocked, unreachable, outdated, stopped, .. } = change;
     let name = format_cell(caller_name.as_ref().unwrap_or(caller));
     let state = if *blocked { "blocked" } else { "admitted again" };
-    let mut text = if !unreachable.is_empty() {
-        let nodes = table::cells(unreachable).join(", ");
-        format!(
-            "{name} is {state}, but these nodes have not confirmed it: {nodes}. Each follows when it is back in touch."
-        )
+    let summary = if !unreachable.is_empty() || !outdated.is_empty() {
+        format!("{name} is {state} only at some nodes.")
     } else if stopped.is_empty() {
         format!("{name} is {state} at all nodes.")
     } else {
@@ -49,11 +45,5 @@ fn describe(
             "{name} is {state} at all running nodes. These learn of it when they start beside one of those: {nodes}."
         )
     };
-    if !unsaved.is_empty() {
-        let nodes = table::cells(unsaved).join(", ");
-        text += &format!(
-            "\nThe state_dir of {nodes} does not have the change, so a restart of all nodes may undo it."
-        );
-    }
-    text
+    [vec![summary], table::cells(&change.shortfalls())].concat().join("\n")
 }

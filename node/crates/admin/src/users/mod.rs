@@ -13,7 +13,7 @@ use hyper::{Method, StatusCode};
 use inventory::Inventory;
 use proto::id::{Nonce, Principal};
 use ringway_accounts::{AccountKey, Actor, AtVendor};
-use ringway_admin_api::{BlockChange, Removal};
+use ringway_admin_api::Removal;
 use ringway_auth::named::principals_for_name;
 use ringway_cluster::queries::Wait;
 use ringway_gateway::cluster_queries::groups::group_sessions;
@@ -103,11 +103,10 @@ pub(super) async fn handle(admin: &Admin, method: &Method, name: &str) -> Respon
 
 /// The block keeps the user from creating more. What the user has created until then needs a new inventory.
 async fn block_and_remove(admin: &Admin, Inventory { caller, user, .. }: Inventory) -> Removal {
-    let BlockChange { unsaved, .. } = blocks::set(admin, caller, user.caller_name.clone(), true).await;
-    let mut removal = Removal { before: user, ..Removal::default() };
-    if !unsaved.is_empty() {
-        removal.errors.push(format!("the block is not saved in the state_dir of {}", join_list(unsaved)));
-    }
+    let change = blocks::set(admin, caller, user.caller_name.clone(), true).await;
+    let errors =
+        change.shortfalls().into_iter().map(|shortfall| format!("The block is incomplete. {shortfall}"));
+    let removal = Removal { before: user, errors: errors.collect(), ..Removal::default() };
     remove(admin, Inventory::take(admin, caller).await, removal).await
 }
 

@@ -27,11 +27,13 @@ pub enum NoAnswer {
 pub struct Answers<A> {
     given: Vec<(NodeName, A)>,
     missing: BTreeSet<NodeName>,
+    /// Those of the missing nodes whose version does not know the query.
+    pub older: BTreeSet<NodeName>,
 }
 
 impl<A> Answers<A> {
     pub(super) fn new() -> Self {
-        Self { given: Vec::new(), missing: BTreeSet::new() }
+        Self { given: Vec::new(), missing: BTreeSet::new(), older: BTreeSet::new() }
     }
 
     /// Adds the answer of a node, or records that it has given none.

@@ -154,6 +154,9 @@ impl Nodes {
         let replies = join_all(peers.iter().map(|peer| ask(peer.node))).await;
         let mut answers = Answers::new();
         for (peer, reply) in peers.into_iter().zip(replies) {
+            if matches!(reply, Err(NoAnswer::Older)) {
+                answers.older.insert(peer.name.clone());
+            }
             answers.add(peer.name.clone(), reply.ok());
         }
         answers

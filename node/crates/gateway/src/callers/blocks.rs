@@ -135,7 +135,9 @@ impl Blocks {
             }
         };
         let catching_up = async {
-            let _ = tokio::time::timeout(FIRST_BLOCKS_WAIT, self.table.fetched()).await;
+            if tokio::time::timeout(FIRST_BLOCKS_WAIT, self.table.fetched()).await.is_err() {
+                tracing::warn!("no peer has sent the blocked users yet; this node goes by its own list");
+            }
             self.apply();
             let _ = self.caught_up.set(());
         };
