@@ -8,6 +8,7 @@
 #![recursion_limit = "256"]
 
 pub mod backends;
+mod body_errors;
 pub mod callers;
 pub mod checks;
 pub mod cluster_queries;

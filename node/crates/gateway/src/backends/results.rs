@@ -1,9 +1,10 @@
 //! Reads the responses to `initialize`, and to requests that Ringway originates.
 
+use crate::body_errors::error_reason;
 use bytes::{Bytes, BytesMut};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Body;
-use proto::wire::{Reason, Refusal};
+use proto::wire::Refusal;
 use ringway_http::body::{BodyError, BodyStream, Stage, StageEffect, full, with_prefix};
 use ringway_http::response::Response;
 use ringway_mcp::{self as mcp, BodyFormat, MessageBuffer};
@@ -55,7 +56,7 @@ pub(crate) async fn read_ahead(
     let mut received = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let chunk =
-            frame.map_err(|_| Refusal::maybe_run(Reason::UpstreamBroke))?.into_data().unwrap_or_default();
+            frame.map_err(|error| Refusal::maybe_run(error_reason(error)))?.into_data().unwrap_or_default();
         received.extend_from_slice(&chunk);
         if is_enough(chunk) || received.len() > len_max {
             let received = received.freeze();

@@ -1,9 +1,10 @@
 //! Rewrites the messages of an upstream's response, whether that is JSON or an event stream.
 
+use crate::body_errors::error_reason;
 use bytes::BytesMut;
 use http_body_util::BodyExt;
 use hyper::header;
-use proto::wire::{Reason, Refusal};
+use proto::wire::Refusal;
 use ringway_http::body::{full, with_prefix};
 use ringway_http::budget::{BUDGET, BudgetPriority, yield_if_large};
 use ringway_http::response::Response;
@@ -30,7 +31,7 @@ pub(super) async fn rewrite_messages(
             // The first chunk is usually the whole response, whose memory is then reused.
             Some(Ok(frame)) if buffer.is_empty() => buffer = frame.into_data().unwrap_or_default().into(),
             Some(Ok(frame)) => buffer.extend_from_slice(&frame.into_data().unwrap_or_default()),
-            Some(Err(_)) => return Err(Refusal::maybe_run(Reason::UpstreamBroke)),
+            Some(Err(error)) => return Err(Refusal::maybe_run(error_reason(error))),
             None => {
                 let rewritten = if may_change(&buffer) {
                     yield_if_large(buffer.len()).await;

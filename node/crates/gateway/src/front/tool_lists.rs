@@ -2,7 +2,8 @@
 
 use super::request::read::ParsedRequest;
 use super::response::errors;
-use super::response::events::{BUFFERED_LEN_MAX, error_reason};
+use super::response::events::BUFFERED_LEN_MAX;
+use crate::body_errors::error_reason;
 use crate::router::RouteError;
 use bytes::Bytes;
 use http_body_util::BodyExt;

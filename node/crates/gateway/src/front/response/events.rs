@@ -3,6 +3,7 @@
 
 use super::call_ids::{CallIds, has_id};
 use super::errors;
+use crate::body_errors::error_reason;
 use bytes::Bytes;
 use hyper::header::HeaderValue;
 use proto::wire::Reason;
@@ -406,18 +407,6 @@ impl EventTracker {
             }
             None | Some(_) => Some(Ok(self.error_event(reason))),
         }
-    }
-}
-
-/// Maps a body error to the reason reported to the client.
-pub(in crate::front) fn error_reason(error: BodyError) -> Reason {
-    match error {
-        BodyError::Upstream | BodyError::Client | BodyError::NoMemory | BodyError::Response => {
-            Reason::UpstreamBroke
-        }
-        BodyError::Hop | BodyError::Moved | BodyError::Displaced => Reason::OwnerBroke,
-        BodyError::CallTimeout => Reason::CallTimeout,
-        BodyError::Withdrawn => Reason::AccessWithdrawn,
     }
 }
 
