@@ -13,6 +13,8 @@ use crate::fixture::journal::{ServerProcess, Snapshot};
 
 /// A pause or cut of this length may end in a verdict: `takeover_after` is 10 s, and counts from the last heartbeat.
 const VERDICT_PAUSE: Duration = Duration::from_secs(9);
+/// A node gives up a disk whose syncs take this long.
+const DISK_HANG: Duration = Duration::from_secs(10);
 /// For this long after a node is lost, its running peers may still send calls to it.
 const NOTICE_TIME: Duration = Duration::from_secs(3);
 /// Twice `takeover_after`. A call that waits this long during a cut, and until its end, has needed the link back.
@@ -82,7 +84,8 @@ fn check_outcome(history: &History, call: &Call) -> Option<Violation> {
         Outcome::Failed { .. } => {
             let is_explained = explains_failure(history, call)
                 || met_killed_server(history, call)
-                || met_power_cut(history, call);
+                || met_power_cut(history, call)
+                || history.events.iter().any(|loss| must_await(history, call, loss));
             (!is_explained).then_some(Violation::UnexplainedFailure)
         }
     }
@@ -217,17 +220,18 @@ fn met_power_cut(history: &History, call: &Call) -> bool {
     };
     let mut outages = history.events.iter().filter(|event| event.kind == outage);
     outages.any(|event| event.span.overlaps(call.span))
-        || history.events.iter().any(|loss| loss.span.overlaps(call.span) && must_await(history, call, loss))
 }
 
-/// After a power cut, the nodes need a moment to compare their copies. A node that is lost before then may have a newer
-/// version, so a saved state must wait for that node.
+/// A state that opens while only one node's disk works has no other holder. If that node is lost before the others have
+/// their copies again, the state must wait for it.
 fn must_await(history: &History, call: &Call, loss: &Event) -> bool {
-    let interrupts_comparison = |outage: &Event| {
-        outage.kind == EventKind::PowerCut
-            && (outage.span.end..outage.span.end + NOTICE_TIME).contains(&loss.span.start)
+    let hangs_at_loss = |stall: &&Event| {
+        matches!(stall.kind, EventKind::SlowDisk(delay) if delay >= DISK_HANG)
+            && (stall.span.start..stall.span.end + NOTICE_TIME).contains(&loss.span.start)
     };
-    call.state.scope.is_saved() && loses_node(loss) && history.events.iter().any(interrupts_comparison)
+    let hanging = Vec::from_iter(history.events.iter().filter(hangs_at_loss));
+    let had_last_disk = hanging.len() >= 2 && hanging.iter().all(|stall| stall.node != loss.node);
+    call.state.scope.is_saved() && loses_node(loss) && loss.span.overlaps(call.span) && had_last_disk
 }
 
 fn kills(event: &Event, state: &StateId, process: &ServerProcess) -> bool {

@@ -248,28 +248,38 @@ fn running_majority_must_serve_all_but_saved_states() {
 }
 
 #[test]
-fn saved_state_may_wait_for_a_node_lost_right_after_a_power_cut() {
-    for (all_return, expected) in [(9, &[][..]), (6, &[UnexplainedFailure])] {
-        let events = [(PowerCut, "", 1, all_return), (Pause, "c", 10, 40)];
-        let mut history = two_writes(failure(true), &events);
+fn saved_state_may_wait_only_for_the_last_working_disk() {
+    let hang = SlowDisk(Duration::from_secs(13));
+    for (earlier, expected) in [
+        (&[(hang, "a", 1, 9), (hang, "b", 1, 9)][..], &[][..]),
+        (&[(hang, "a", 1, 6), (hang, "b", 1, 6)], &[UnexplainedFailure]),
+        (&[(hang, "a", 1, 9), (hang, "b", 1, 9), (hang, "c", 1, 9)], &[UnexplainedFailure]),
+        (&[(PowerCut, "", 1, 9)], &[UnexplainedFailure]),
+    ] {
+        let mut history = two_writes(failure(true), &[earlier, &[(Pause, "c", 10, 40)]].concat());
         history.calls.iter_mut().for_each(|call| call.state.scope = Scope::Caller);
-        assert_eq!(violations(&history), expected, "{all_return} s");
+        assert_eq!(violations(&history), expected, "{earlier:?}");
     }
 }
 
 #[test]
-fn only_saved_state_may_outlast_a_cut_right_after_a_power_cut() {
-    for (scope, cut, all_return, expected) in [
+fn only_saved_state_may_outlast_a_cut_of_the_last_working_disk() {
+    let hang = SlowDisk(Duration::from_secs(13));
+    for (scope, cut, disks_return, expected) in [
         (Scope::Caller, Cut::Deaf, 29, &[][..]),
         (Scope::Caller, Cut::Deaf, 26, &[OutlastedCut]),
         (Scope::Caller, Cut::OneLink, 29, &[OutlastedCut]),
         (Scope::Unsaved, Cut::Deaf, 29, &[OutlastedCut]),
     ] {
-        let events = [(PowerCut, "", 20, all_return), (EventKind::Cut(cut), "a", 30, 60)];
+        let events = [
+            (hang, "b", 13, disks_return),
+            (hang, "c", 13, disks_return),
+            (EventKind::Cut(cut), "a", 30, 60),
+        ];
         let mut history = two_writes(result(1, 1, &[0, 1]), &events);
         history.calls.iter_mut().for_each(|call| call.state.scope = scope);
         history.calls[1].span = span(30, 61);
-        assert_eq!(violations(&history), expected, "{scope}, {cut:?}, {all_return} s");
+        assert_eq!(violations(&history), expected, "{scope}, {cut:?}, {disks_return} s");
     }
 }
 
