@@ -432,9 +432,14 @@ impl Stub {
         if self.successor_work.is_some() {
             self.announce_possible_updates().await?;
         }
+        // A closed link may still deliver kept responses for a long time, and its node may have returned by their end.
+        let mut was_lost_at_close = None;
         loop {
             tokio::select! {
                 biased;
+                () = channel.to.closed(), if was_lost_at_close.is_none() => {
+                    was_lost_at_close = Some(node.is_lost());
+                }
                 Some(permit) = node.reserve(&channel.to), if !outbox.is_empty() => {
                     permit.send(outbox.pop_front()?.into());
                 }
@@ -453,7 +458,10 @@ impl Stub {
         }
 
         let ending = ending.await;
-        let is_rescued = ending == Ending::Broken && Box::pin(self.rescue_calls(&node, &outbox)).await?;
+        let was_lost = was_lost_at_close == Some(true) || node.is_lost();
+        let is_rescued = ending == Ending::Broken
+            && peer.is_some()
+            && Box::pin(self.rescue_calls(was_lost, &outbox)).await?;
         Some(if is_rescued { Ending::Released } else { ending })
     }
 

@@ -5,12 +5,15 @@ use super::encode;
 use super::node::{Capacity, Node};
 use super::user::{Failure, request};
 use super::world::{Era, Phase, Settings, World};
-use crate::stub;
-use proto::id::Principal;
+use crate::{KeepResponse, LinkCall, LinkResults, stub};
+use bytes::Bytes;
+use proto::id::{Principal, Tag};
 use ringway_config::StateScope;
 use ringway_mcp::channel::Channel;
+use ringway_runtime::{BoxFuture, boxed};
 use serde_json::{Value, json};
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -115,6 +118,60 @@ fn sent_call_is_repeated_only_if_its_method_reads() {
             call(world, channel, "tools/call").await.expect("the session continues");
         });
     }
+}
+
+/// Keeps no response, and says so only after a silence.
+#[derive(Debug)]
+struct LateResults;
+
+impl LinkResults for LateResults {
+    fn begin_call(self: Arc<Self>, _: LinkCall, _: Principal) -> KeepResponse {
+        Box::new(drop)
+    }
+
+    fn fetch(self: Arc<Self>, _: Tag, _: LinkCall) -> BoxFuture<'static, Option<Bytes>> {
+        boxed(async {
+            sleep(SILENCE).await;
+            None
+        })
+    }
+}
+
+#[test]
+fn unsent_call_outlasts_a_link_whose_node_returns() {
+    with_remote_hub(async |world, channel, host| {
+        for node in world.nodes() {
+            node.launcher.link_results.set(Arc::new(LateResults)).expect("the first");
+        }
+        world.breaks_links.notify_waiters(); // only a new link fetches results
+        sleep(SILENCE).await;
+        call(world, channel, "tools/call").await.expect("a result");
+
+        let send = async |id| {
+            let call = json!({ "id": id, "method": "tools/call", "params": params(world) });
+            channel.to.send(encode(call).into()).await.expect("an open channel");
+            sleep(Duration::from_millis(1)).await; // less than a link's latency
+        };
+        send("sent").await;
+        set_silent(world, host.name);
+        send("unsent").await;
+        world.breaks_links.notify_waiters();
+        sleep(SILENCE / 2).await;
+        set_silent(world, "");
+
+        let mut outcomes = Vec::new();
+        while outcomes.len() < 2 {
+            let message = super::decode(&channel.from.recv().await.expect("an open channel"));
+            let Some(id) = message.get("id") else { continue };
+            if message["method"].is_null() {
+                outcomes.push(json!([id, message["error"]["data"]["reason"]]));
+            } else {
+                let answer = json!({ "id": id, "result": { "caller": 1 } });
+                channel.to.send(encode(answer).into()).await.expect("an open channel");
+            }
+        }
+        assert_eq!(outcomes, [json!(["sent", "server_lost"]), json!(["unsent", null])]);
+    });
 }
 
 #[test]

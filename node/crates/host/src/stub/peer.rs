@@ -103,13 +103,13 @@ impl Stub {
     /// call. Returns whether the remaining calls go to the next process, or `None` if the stub must end.
     pub(super) async fn rescue_calls(
         &mut self,
-        node: &ServerNode<'_>,
+        was_node_lost: bool,
         outbox: &VecDeque<Message>,
     ) -> Option<bool> {
         let calls = self.pending.iter().filter(|(_, request)| !request.method().is_streaming());
         let (unsent, sent): (Vec<_>, Vec<_>) =
             calls.cloned().partition(|(id, _)| outbox.iter().any(|queued| is_request(queued, id)));
-        if node.peer.is_none() || !self.has_calls() || (!sent.is_empty() && !node.is_lost()) {
+        if !self.has_calls() || (!sent.is_empty() && !was_node_lost) {
             return Some(false);
         }
 
