@@ -65,6 +65,7 @@ impl ClientService {
             audit: audit.clone(),
             metrics: metrics.clone(),
             failures: components.failures.clone(),
+            pending_calls: components.pending_calls.clone(),
             traces: components.traces.clone(),
             drain_signal: drain_signal.clone(),
             background_tasks: background_tasks.clone(),

@@ -23,6 +23,7 @@ use ringway_gateway::callers::stream_credential::LatestAuth;
 use ringway_gateway::cluster_queries::ClusterQueries;
 use ringway_gateway::events::{Events, OutgoingEvent, upstream_watch};
 use ringway_gateway::failures::Failures;
+use ringway_gateway::front::PendingCalls;
 use ringway_gateway::front::call_limits::CallLimits;
 use ringway_gateway::front::drain_signal::DrainSignal;
 use ringway_gateway::router::Router;
@@ -93,6 +94,7 @@ pub(super) struct Components {
     pub(super) metrics: Arc<Metrics>,
     pub(super) traces: Traces,
     pub(super) failures: Arc<Failures>,
+    pub(super) pending_calls: Arc<PendingCalls>,
     pub(super) events: Arc<Events>,
     pub(super) routes: Arc<ServedRoutes>,
     pub(super) auth: Arc<Authenticator>,
@@ -145,7 +147,7 @@ impl Components {
         let context = AuthContext {
             names: names.clone(),
             blocked: blocks.subscribe(),
-            knows_blocks: blocks.caught_up.clone(),
+            blocks_caught_up: blocks.caught_up.clone(),
             seal_keys: cluster.seal.clone(),
             state_dir,
         };
@@ -217,6 +219,7 @@ impl Components {
             metrics: metrics.clone(),
             traces: traces.clone(),
             failures: failures.clone(),
+            pending_calls: Arc::default(),
             events: events.clone(),
             routes,
             auth,

@@ -86,6 +86,7 @@ impl AdminService {
             metrics: metrics.clone(),
             events: components.events.clone(),
             failures: components.failures.clone(),
+            pending_calls: components.pending_calls.clone(),
             queries: components.queries.clone(),
             offsite: components.offsite.clone(),
             drain_tx,

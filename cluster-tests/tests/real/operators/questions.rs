@@ -81,6 +81,34 @@ async fn calls_show_the_bad_canary_the_slow_tool_and_the_busy_user() {
 }
 
 #[tokio::test]
+async fn hanging_tool_is_seen_before_its_response_ends() {
+    let upstream = Upstream::fixture().await.unwrap();
+    let cluster = Plan::nodes(2).routes(&[Route::upstream(&upstream.url)]).start().await.unwrap();
+    let session = Session::open(&cluster.url("a")).await.unwrap();
+    let mut hanging = Vec::new();
+    for (id, url) in (1..).zip(cluster.urls()) {
+        hanging.push(session.post_stream(&url, &call(id, "slow", json!({"ms": 600_000}))).await.unwrap());
+    }
+    let wait_for_pending = async |pending: u64| {
+        wait_for("the tool has its figures", TIMEOUT, async || {
+            let group = cluster.admin_json("a", "/v1/calls?by=tool").await?["groups"][0].clone();
+            anyhow::ensure!(group["pending"] == pending && group["calls"] == 2, "{group}");
+            Ok(group)
+        })
+        .await
+    };
+
+    let group = wait_for_pending(2).await;
+    assert!(group["tool"] == "slow" && group["p50_ms"].as_f64().unwrap() >= 875.0, "{group}");
+    let listed = cluster.run_cli("b", &["calls", "--replica", &upstream.url]).await.assert_code(0).stdout;
+    assert_eq!(listed.matches(" pending ").count(), 2, "{listed}");
+
+    session.delete(&cluster.url("a")).await.unwrap();
+    drop(hanging);
+    assert_eq!(wait_for_pending(0).await["errors"], 2);
+}
+
+#[tokio::test]
 async fn flood_of_failures_has_one_count() {
     let story = Story::start().await;
     for id in 0..150 {

@@ -17,7 +17,7 @@ pub struct CallList {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Call {
-    /// The call's end, as Unix time in milliseconds.
+    /// The call's end, or the start of a pending one, as Unix time in milliseconds.
     pub at: u64,
     pub ms: f64,
     /// The node at which the call has entered.
@@ -28,7 +28,7 @@ pub struct Call {
     pub client: Option<String>,
     /// The method of MCP, or on a plain HTTP route the method and the start of the path.
     pub method: String,
-    /// The reason of a failure, or else an outcome of the audit trail.
+    /// The reason of a failure, `pending`, or else an outcome of the audit trail.
     pub outcome: String,
     pub failed: bool,
 }
@@ -60,6 +60,8 @@ pub struct CallGroup {
     pub method: Option<String>,
     pub calls: u64,
     pub errors: u64,
+    /// How many of the calls have no result yet. Each counts with its time so far.
+    pub pending: u64,
     pub p50_ms: f64,
     pub p99_ms: f64,
 }

@@ -12,11 +12,15 @@ use ringway_admin_api::{Attribution, Call, CallGroup, CallList, CallSummary, Fil
 use ringway_cluster::queries::{Query, Responder};
 use ringway_cluster::version::Feature;
 use ringway_gateway::events::now_ms;
-use ringway_metrics::call_history::{LATEST_MAX, Operation, SeriesKey, period_start_ms};
+use ringway_metrics::call_history::{LATEST_MAX, Operation, SeriesKey, figures_of_call, period_start_ms};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The outcome of a call that has no result yet.
+const PENDING: &str = "pending";
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -33,6 +37,22 @@ struct Description {
     attribution: Attribution,
     client: Option<String>,
     method: Option<String>,
+}
+
+/// The calls of a group.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct GroupFigures {
+    /// Includes the pending calls, with their time so far.
+    calls: RouteCalls,
+    pending: u64,
+}
+
+impl GroupFigures {
+    fn add(&mut self, calls: &RouteCalls, pending: u64) {
+        self.calls.merge(calls);
+        self.pending += pending;
+    }
 }
 
 /// Takes a [`Filter`], `by` and `limit`.
@@ -81,11 +101,11 @@ async fn list(admin: &Admin, query: FindCalls) -> CallList {
 async fn summarize(admin: &Admin, query: CountCalls, limit: usize) -> CallSummary {
     let (by, period_start_ms) = (query.by, period_start_ms(now_ms()));
     let (answers, unreachable) = admin.ask_all(query).await.into_parts();
-    let mut totals = BTreeMap::<Description, RouteCalls>::new();
+    let mut totals = BTreeMap::<Description, GroupFigures>::new();
     let (mut capped, mut starts) = (Vec::new(), Vec::new());
     for (node, counted) in answers {
-        for (description, calls) in counted.groups {
-            totals.entry(description).or_default().merge(&calls);
+        for (description, GroupFigures { calls, pending }) in counted.groups {
+            totals.entry(description).or_default().add(&calls, pending);
         }
         if counted.is_capped {
             capped.push(node.to_string());
@@ -96,7 +116,7 @@ async fn summarize(admin: &Admin, query: CountCalls, limit: usize) -> CallSummar
     starts.retain(|(_, at_ms)| *at_ms > since);
 
     let mut totals = Vec::from_iter(totals);
-    totals.sort_by_cached_key(|(_, calls)| Reverse(by.rank(calls)));
+    totals.sort_by_cached_key(|(_, figures)| Reverse(by.rank(&figures.calls)));
     CallSummary {
         more: totals.len() > limit,
         groups: totals.into_iter().take(limit).map(group_row).collect(),
@@ -107,10 +127,20 @@ async fn summarize(admin: &Admin, query: CountCalls, limit: usize) -> CallSummar
     }
 }
 
-fn group_row((Description { attribution, client, method }, calls): (Description, RouteCalls)) -> CallGroup {
+fn group_row((description, GroupFigures { calls, pending }): (Description, GroupFigures)) -> CallGroup {
+    let Description { attribution, client, method } = description;
     let percentile_ms = |percent| f64::from(calls.percentile_us(percent).unwrap_or_default()) / 1e3;
     let (p50_ms, p99_ms) = (percentile_ms(50), percentile_ms(99));
-    CallGroup { attribution, client, method, calls: calls.count(), errors: calls.errors, p50_ms, p99_ms }
+    CallGroup {
+        attribution,
+        client,
+        method,
+        calls: calls.count(),
+        errors: calls.errors,
+        pending,
+        p50_ms,
+        p99_ms,
+    }
 }
 
 impl Grouping {
@@ -222,21 +252,31 @@ impl Responder<FindCalls> for Admin {
     async fn respond(&self, FindCalls { selection, limit }: FindCalls) -> Option<FoundCalls> {
         let picker = SeriesPicker::new(self, &selection, None);
         let latest = self.metrics.tool_calls.history.latest(limit, |key| picker.pick(key).is_some());
-        // Reversed, so that calls within one tick of the clock are newest first too.
-        let calls = latest.calls.iter().rev().map(|(key, call)| {
+        let row = |key: &SeriesKey, at, took: Duration, outcome: &str, failed| {
             let Description { attribution, client, method } = picker.describe(key);
             Call {
-                at: call.at_ms,
-                ms: call.took.as_micros() as f64 / 1e3,
+                at,
+                ms: took.as_micros() as f64 / 1e3,
                 node: self.cluster.name().to_string(),
                 attribution,
                 client,
                 method: method.unwrap_or_default(),
-                outcome: call.outcome.to_owned(),
-                failed: call.has_failed,
+                outcome: outcome.to_owned(),
+                failed,
             }
+        };
+        // Reversed, so that calls within one tick of the clock are newest first too.
+        let ended = latest.calls.iter().rev();
+        let ended = ended.map(|(key, call)| row(key, call.at_ms, call.took, call.outcome, call.has_failed));
+        let now_ms = now_ms();
+        let pending = self.pending_calls.list().into_iter().filter(|(key, _)| picker.pick(key).is_some());
+        let pending = pending.map(|(key, waited)| {
+            let began_ms = now_ms.saturating_sub(waited.as_millis() as u64);
+            row(&key, began_ms, waited, PENDING, false)
         });
-        let mut found = FoundCalls { calls: calls.collect(), missing_until_ms: latest.missing_until_ms };
+
+        let mut found =
+            FoundCalls { calls: ended.chain(pending).collect(), missing_until_ms: latest.missing_until_ms };
         found.keep_latest(limit);
         Some(found)
     }
@@ -252,7 +292,7 @@ pub struct CountCalls {
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CountedCalls {
-    groups: Vec<(Description, RouteCalls)>,
+    groups: Vec<(Description, GroupFigures)>,
     is_capped: bool,
     started_ms: u64,
 }
@@ -267,12 +307,17 @@ impl Responder<CountCalls> for Admin {
     async fn respond(&self, CountCalls { selection, by }: CountCalls) -> Option<CountedCalls> {
         let picker = SeriesPicker::new(self, &selection, Some(by));
         let figures = self.metrics.tool_calls.history.figures(now_ms());
-        let mut groups = BTreeMap::<Description, RouteCalls>::new();
+        let mut groups = BTreeMap::<Description, GroupFigures>::new();
         for (key, calls) in &figures.series {
             if let Some(description) = picker.pick(key) {
-                groups.entry(by.group_of(description)).or_default().merge(calls);
+                groups.entry(by.group_of(description)).or_default().add(calls, 0);
             }
             tokio::task::consume_budget().await; // this core also serves calls
+        }
+        for (key, waited) in self.pending_calls.list() {
+            if let Some(description) = picker.pick(&key) {
+                groups.entry(by.group_of(description)).or_default().add(&figures_of_call(waited), 1);
+            }
         }
         Some(CountedCalls {
             groups: groups.into_iter().collect(),

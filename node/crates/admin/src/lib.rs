@@ -57,6 +57,7 @@ use ringway_gateway::callers::directory::CallerDirectory;
 use ringway_gateway::cluster_queries::ClusterQueries;
 use ringway_gateway::events::Events;
 use ringway_gateway::failures::Failures;
+use ringway_gateway::front::PendingCalls;
 use ringway_gateway::front::drain_signal::DrainSignal;
 use ringway_gateway::front::{Front, PlainClients};
 use ringway_gateway::sessions::Sessions;
@@ -89,6 +90,7 @@ pub struct Admin {
     pub metrics: Arc<Metrics>,
     pub events: Arc<Events>,
     pub failures: Arc<Failures>,
+    pub pending_calls: Arc<PendingCalls>,
     pub front: Arc<ArcSwap<Front>>,
     pub commands: Arc<CommandCheck>,
     pub restart: Arc<RestartCheck>,

@@ -80,6 +80,10 @@ fn print_summary(admin: &AdminArgs, path: &str, by: Grouping) -> Result<(), CliE
         "{} with calls since {since}{more}",
         table::count(summary.groups.len(), name)
     ));
+    let pending: u64 = summary.groups.iter().map(|group| group.pending).sum();
+    if pending > 0 {
+        table::print_line(&format!("Calls without a result yet count with their time so far: {pending}."));
+    }
     if !summary.capped.is_empty() {
         let nodes = table::cells(&summary.capped).join(", ");
         table::print_line(&format!("The figures are too low: {nodes} had no room for all kinds of calls."));
@@ -88,7 +92,7 @@ fn print_summary(admin: &AdminArgs, path: &str, by: Grouping) -> Result<(), CliE
 }
 
 fn group_row(group: &CallGroup, by: Grouping) -> Vec<String> {
-    let CallGroup { attribution, client, method, calls, errors, p50_ms, p99_ms } = group;
+    let CallGroup { attribution, client, method, calls, errors, p50_ms, p99_ms, .. } = group;
     let mut row = match by {
         Grouping::Tool => table::cells(&(&attribution.route, attribution.tool.as_ref().or(method.as_ref()))),
         Grouping::Caller => vec![who_cell(attribution, client)],

@@ -154,6 +154,8 @@ pub(crate) const SSE_REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const SSE_END_RETRY: Duration = Duration::from_secs(1);
 /// How long a starting node holds its callers' requests while no peer tells it who is blocked. After that, it goes by its disk.
 pub(crate) const FIRST_BLOCKS_WAIT: Duration = Duration::from_secs(10);
+/// When operators see a call that has no result yet. Younger ones would crowd out the ended calls of a busy cluster.
+pub(crate) const PENDING_SHOWN_AFTER: Duration = Duration::from_secs(1);
 
 /// How long an HTTP+SSE client can still get the reply to a call that it has cancelled. Some servers send an error at
 /// once, and others leave the response open forever.

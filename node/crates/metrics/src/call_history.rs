@@ -55,6 +55,28 @@ pub enum Operation<Text> {
 
 pub type SeriesKey = CallKey<Box<str>>;
 
+impl From<&CallKey<&str>> for SeriesKey {
+    fn from(key: &CallKey<&str>) -> Self {
+        let own = |text: &str| Box::from(&text[..text.floor_char_boundary(TEXT_LEN_MAX)]);
+        let operation = match key.operation {
+            Operation::Tool(name) => Operation::Tool(own(name)),
+            Operation::Method(name) => Operation::Method(own(name)),
+            Operation::Http { method, section } => {
+                Operation::Http { method: own(method), section: own(section) }
+            }
+        };
+        Self {
+            route: key.route.into(),
+            via: key.via.map(Box::from),
+            caller: key.caller,
+            client: key.client,
+            operation,
+            replica: key.replica.map(Box::from),
+            peer: key.peer,
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EndedCall {
     /// Unix time.
@@ -116,6 +138,11 @@ pub fn period_start_ms(now_ms: u64) -> u64 {
     (now_ms / MINUTE_MS).saturating_sub(EARLIER_MINUTES) * MINUTE_MS
 }
 
+/// Returns the figures of a single call that has not failed.
+pub fn figures_of_call(took: Duration) -> RouteCalls {
+    RouteCalls { durations: [(middle_us(bucket_of(took)), 1)].into(), ..RouteCalls::default() }
+}
+
 impl Default for CallHistory {
     fn default() -> Self {
         // Created unbounded, because a bounded `LruCache` would allocate its whole table at once.
@@ -171,23 +198,7 @@ impl CallHistory {
 impl Series {
     #[cold]
     fn new(key: &CallKey<&str>) -> Self {
-        let own = |text: &str| Box::from(&text[..text.floor_char_boundary(TEXT_LEN_MAX)]);
-        let operation = match key.operation {
-            Operation::Tool(name) => Operation::Tool(own(name)),
-            Operation::Method(name) => Operation::Method(own(name)),
-            Operation::Http { method, section } => {
-                Operation::Http { method: own(method), section: own(section) }
-            }
-        };
-        let key = CallKey {
-            route: key.route.into(),
-            via: key.via.map(Box::from),
-            caller: key.caller,
-            client: key.client,
-            operation,
-            replica: key.replica.map(Box::from),
-            peer: key.peer,
-        };
+        let key = SeriesKey::from(key);
         Self { key: key.into(), minutes: VecDeque::new(), latest: VecDeque::new(), dropped_until_ms: None }
     }
 

@@ -67,9 +67,11 @@ function fill(columns, made, row) {
 
 function describe({ groups, since, started_later: startedLater, more, capped }, shown) {
   if (!groups) return shown === 0 ? 'none recorded' : `newest first${more ? '; earlier ones are not shown' : ''}`;
+  const pending = groups.reduce((sum, group) => sum + group.pending, 0);
   return [
     `${shown === 0 ? 'none ' : ''}since ${moment(new Date(since))}`,
     startedLater.length > 0 && `at ${list(startedLater)} since the node's start`,
+    pending > 0 && `${count(pending)} without a result yet, counted with the time so far`,
     more && `only the first ${shown}`,
     capped.length > 0 && `too low, since ${list(capped)} had no room for all kinds of calls`,
   ].filter(Boolean).join('; ');

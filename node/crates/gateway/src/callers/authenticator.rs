@@ -48,7 +48,7 @@ pub struct AuthContext {
     pub names: Arc<CallerNames>,
     pub blocked: BlockedCallers,
     /// Set once `blocked` can be trusted.
-    pub knows_blocks: Arc<SetOnce<()>>,
+    pub blocks_caught_up: Arc<SetOnce<()>>,
     pub seal_keys: Arc<ArcSwap<SealKeys>>,
     /// Where issuers' keys are saved; `None` if `state_dir` is unusable.
     pub state_dir: Option<PathBuf>,
@@ -94,7 +94,7 @@ impl Authenticator {
         Self::new(AuthContext {
             names: Arc::default(),
             blocked: tokio::sync::watch::channel(Arc::default()).1,
-            knows_blocks: Arc::new(SetOnce::from(())),
+            blocks_caught_up: Arc::new(SetOnce::from(())),
             seal_keys: ArcSwap::from_pointee(keys).into(),
             state_dir: None,
         })
@@ -196,8 +196,8 @@ impl Authenticator {
             },
         };
         self.context.names.remember(known.principal, &known.identity.name, known.identity.alias());
-        if !self.context.knows_blocks.initialized() {
-            Box::pin(self.context.knows_blocks.wait()).await;
+        if !self.context.blocks_caught_up.initialized() {
+            Box::pin(self.context.blocks_caught_up.wait()).await;
         }
         if self.is_blocked(known.principal) {
             return Err(Denied::Blocked(known.principal));

@@ -4,21 +4,23 @@
 mod audit;
 pub(super) mod history;
 mod outcomes;
+mod pending;
 
 pub(super) use audit::RequestAudit;
+pub use pending::PendingCalls;
 
 use crate::failures::{Attempt, Failure, FailureReason, Failures, PASS_SESSION_ID, Step};
 use crate::front::state::OpenStreamGuard;
 use bytes::Bytes;
 use hyper::StatusCode;
 use outcomes::Outcomes;
+use pending::PendingGuard;
 use ringway_config::Route;
 use ringway_http::body::{BodyError, BodyStream, Stage, StageEffect};
 use ringway_http::headers::ACCOUNT;
 use ringway_http::response::Response;
 use ringway_log::{RequestContext, request_context};
 use ringway_mcp::{self as mcp, CallKind, MessageSummary, ParsedCall, ParsedCalls};
-use ringway_metrics::call_history::Operation;
 use ringway_metrics::{CallOutcome, Metrics};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,6 +30,7 @@ use std::time::{Duration, Instant};
 pub(super) struct CallSinks {
     pub(super) metrics: Arc<Metrics>,
     pub(super) failures: Arc<Failures>,
+    pub(super) pending: Arc<PendingCalls>,
 }
 
 /// The calls of one request, reported to metrics and the audit trail on drop.
@@ -40,6 +43,8 @@ pub(super) struct CallTracker {
     /// A streamed response outlives the request's task.
     context: Option<Arc<RequestContext>>,
     outcomes: Outcomes,
+    /// Held until the result of a single call. A batch has none.
+    pending: Option<PendingGuard>,
     began: Instant,
     /// The time until the result.
     took: Option<Duration>,
@@ -57,13 +62,21 @@ impl CallTracker {
         began: Instant,
     ) -> Self {
         let outcomes = Outcomes::new(parsed);
+        let context = request_context::current();
+        let pending = match (&outcomes.calls[..], &context) {
+            ([call], Some(context)) if !call.is_poll() => {
+                Some(sinks.pending.add(&call.parsed, context.clone(), began))
+            }
+            _ => None,
+        };
         Self {
             sinks,
             is_counted: true,
             audit,
             route: route.clone(),
-            context: request_context::current(),
+            context,
             outcomes,
+            pending,
             began,
             took: None,
             is_event_stream: false,
@@ -74,6 +87,7 @@ impl CallTracker {
     /// Leaves the calls out of the metrics, for a caller that was not authenticated.
     pub(super) fn uncounted(mut self) -> Self {
         self.is_counted = false;
+        self.pending = None;
         self
     }
 
@@ -145,13 +159,11 @@ impl CallTracker {
 
     fn count(&self, call: &ParsedCall, outcome: CallOutcome, failure: Option<&Failure>, took: Duration) {
         let tool_calls = &self.sinks.metrics.tool_calls;
-        let operation = if call.kind == CallKind::Tool {
+        if call.kind == CallKind::Tool {
             tool_calls.count(&self.route.path, &call.name, outcome, took);
-            Operation::Tool(&*call.name)
-        } else {
-            Operation::Method(call.kind.method())
-        };
+        }
         if let Some(context) = &self.context {
+            let operation = history::operation_of(call.kind, &call.name);
             let outcome = failure.map_or(Ok(outcome), |failure| Err(failure.reason));
             history::record(&tool_calls.history, &self.route, context, operation, outcome, took);
         }
@@ -163,6 +175,7 @@ impl CallTracker {
         }
         if self.outcomes.read_chunk(chunk) && self.is_event_stream {
             self.took = Some(self.began.elapsed());
+            self.pending = None;
         }
         self.outcomes.read_gist(chunk);
     }
@@ -184,6 +197,7 @@ impl Stage for CallTracker {
 
 impl Drop for CallTracker {
     fn drop(&mut self) {
+        self.pending = None; // first, so that no view counts the call twice
         let failures = &self.sinks.failures;
         let took = self.took.unwrap_or_else(|| self.began.elapsed());
         for (call, mut outcome) in self.outcomes.calls_to_report() {

@@ -21,8 +21,8 @@ mod sessionless;
 mod state;
 mod tool_lists;
 mod tools;
-
 pub use crate::front::state::{Front, FrontParts};
+pub use calls::PendingCalls;
 pub use connection::fast_path::take_request;
 pub use connection::listener::{Listener, bind};
 pub use connection::plain_clients::{PlainClients, PlainUse};

@@ -1,7 +1,7 @@
 //! State shared by all client requests.
 
 use super::call_limits::CallLimits;
-use super::calls::CallSinks;
+use super::calls::{CallSinks, PendingCalls};
 use super::http_sse::replies::ReplyTracker;
 use super::last_edit::LastEdit;
 use super::request::users::UserAddresses;
@@ -76,6 +76,7 @@ pub struct FrontParts {
     pub audit: Option<AuditTrail>,
     pub metrics: Arc<Metrics>,
     pub failures: Arc<Failures>,
+    pub pending_calls: Arc<PendingCalls>,
     pub traces: Traces,
     pub drain_signal: Arc<DrainSignal>,
     pub background_tasks: TaskTracker,
@@ -94,6 +95,7 @@ impl Front {
             call_sinks: Arc::new(CallSinks {
                 metrics: parts.metrics.clone(),
                 failures: parts.failures.clone(),
+                pending: parts.pending_calls,
             }),
             keeper: Arc::new(CallKeeper {
                 calls: parts.router.kept_calls().clone(),

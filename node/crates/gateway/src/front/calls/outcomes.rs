@@ -38,7 +38,7 @@ pub(super) struct TrackedCall {
 
 impl TrackedCall {
     /// Returns whether the call polls a task's status. Only a final status is reported.
-    fn is_poll(&self) -> bool {
+    pub(super) fn is_poll(&self) -> bool {
         matches!(self.parsed.kind, CallKind::TaskStatus | CallKind::TaskCancel)
     }
 }
