@@ -128,7 +128,9 @@ impl KeptCalls {
         offset: u64,
     ) -> Result<Response, FetchError> {
         let (node, head) = self.read_head(holder, key, offset).await?;
-        Ok(head.into_response(self.body(Holder::Only(node), key, offset)))
+        // The node may be draining, and hand the result over before its body is read.
+        let holder = if holder == Holder::Only(node) { holder } else { Holder::First(node) };
+        Ok(head.into_response(self.body(holder, key, offset)))
     }
 
     pub(super) async fn read_head(
@@ -250,31 +252,46 @@ impl KeptCalls {
         }
     }
 
-    /// Returns the first reply of a node that has the call. A lost node is not known to have had it.
+    /// Returns the first reply of a node that has the call.
     async fn ask_all_except(
         &self,
         except: Option<Tag>,
         query: ReadResponse,
     ) -> Result<(Tag, CallReply), Miss> {
-        let ask = async |node| (node, self.ask(node, query).await);
         let topology = self.nodes.cluster().topology();
-        let others = topology
-            .view
-            .nodes()
-            .iter()
-            .filter(|info| !self.nodes.cluster().is_stranger(info))
-            .map(|info| info.node.tag)
-            .filter(|tag| Some(*tag) != except);
-        let mut replies = FuturesUnordered::from_iter(others.map(ask));
-        let mut miss = Miss::Absent;
+        let members = topology.view.nodes().iter().filter(|info| !self.nodes.cluster().is_stranger(info));
+        let others = Vec::from_iter(members.map(|info| info.node.tag).filter(|tag| Some(*tag) != except));
+        let mut misses = match self.ask_each(&others, query).await {
+            Ok(found) => return Ok(found),
+            Err(misses) => misses,
+        };
+
+        // A node that has left meanwhile may have handed the result to one that had already answered.
+        if misses.extract_if(.., |(_, miss)| *miss == Miss::NodeLost).count() > 0 {
+            let remaining = Vec::from_iter(misses.iter().map(|(node, _)| *node));
+            if let Ok(found) = self.ask_each(&remaining, query).await {
+                return Ok(found);
+            }
+        }
+        // A lost node is not known to have had the call.
+        Err(misses.into_iter().map(|(_, miss)| miss).max().unwrap_or(Miss::Absent))
+    }
+
+    async fn ask_each(
+        &self,
+        nodes: &[Tag],
+        query: ReadResponse,
+    ) -> Result<(Tag, CallReply), Vec<(Tag, Miss)>> {
+        let ask = async |node| (node, self.ask(node, query).await);
+        let mut replies = FuturesUnordered::from_iter(nodes.iter().copied().map(ask));
+        let mut misses = Vec::new();
         while let Some((node, reply)) = replies.next().await {
             match reply {
                 Ok(reply) => return Ok((node, reply)),
-                Err(Miss::Dropped) => miss = Miss::Dropped,
-                Err(Miss::NodeLost | Miss::Absent) => {}
+                Err(miss) => misses.push((node, miss)),
             }
         }
-        Err(miss)
+        Err(misses)
     }
 
     async fn ask(&self, node: Tag, query: ReadResponse) -> Result<CallReply, Miss> {

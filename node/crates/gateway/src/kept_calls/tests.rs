@@ -219,6 +219,33 @@ async fn results_outlive_drains_for_the_rest_of_their_time() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn body_follows_a_handover_after_its_head() {
+    let (_network, [leaving, _heir, reader]) = start();
+    complete(leaving.begin(UID, ALICE), "result").await;
+    let response = reader.open(Holder::Any, KEY, 0).await.expect("a head");
+
+    leaving.hand_over().await;
+    reader.nodes.cluster().record_exit(node(0));
+    assert_eq!(collect(response.into_body()).await, Ok("result".into()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn search_finds_a_result_that_moves_to_a_node_which_has_answered() {
+    let (network, [leaving, _heir, reader]) = start();
+    complete(leaving.begin(UID, ALICE), "result").await;
+    network.set_frozen(0, true);
+    let drain = async {
+        sleep(SECOND).await;
+        network.set_frozen(0, false); // the reader's query stays unanswered
+        leaving.hand_over().await;
+        reader.nodes.cluster().record_exit(node(0));
+        network.set_phase(0, Phase::Dead);
+    };
+    let (fetched, ()) = tokio::join!(fetch(&reader, Holder::Any, UID), drain);
+    assert_eq!(fetched, Ok("result".into()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn call_is_abandoned_only_without_a_reader() {
     let (_, [calls]) = start();
     let call = calls.begin(UID, ALICE);
