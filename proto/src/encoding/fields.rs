@@ -8,6 +8,12 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
 
+/// The largest integer that bincode encodes as one byte.
+const SINGLE_BYTE_MAX: u8 = 250;
+
+/// A field's number, and its encoded value.
+type EncodedField<'a> = (u32, &'a [u8]);
+
 /// The numbers of all extension fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
@@ -102,13 +108,7 @@ impl ExtensionFields {
 
     /// The value of a field; `None` if it is missing or can't be decoded.
     pub fn get<'a, T: Deserialize<'a>>(&'a self, field: Field) -> Option<T> {
-        decode(find(self.bytes(), field as u32)?).ok()
-    }
-
-    /// Returns the number and the encoded value of each field.
-    #[inline]
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, &[u8])> {
-        iter_fields(self.bytes()).flatten()
+        FieldReader(self.bytes()).get(field)
     }
 
     /// Sets a field; replaces an earlier value.
@@ -117,29 +117,28 @@ impl ExtensionFields {
     }
 
     pub(crate) fn remove(&mut self, field: Field) {
-        if find(self.bytes(), field as u32).is_none() {
-            return;
+        if FieldReader(self.bytes()).find(field).is_some() {
+            self.store(self.encode_without(field as u32));
         }
-        let mut bytes = Vec::new();
-        for (number, value) in self.iter().filter(|(number, _)| *number != field as u32) {
-            encode_into(&mut bytes, &(number, RawBytes(value)));
-        }
-        self.0 = (!bytes.is_empty()).then(|| Arc::new(bytes));
     }
 
     pub(crate) fn set_number(&mut self, number: u32, value: &impl Serialize) {
-        let replaces = find(self.bytes(), number).is_some();
-        let mut packed = Vec::with_capacity(32);
-        encode_into(&mut packed, value);
-        let mut bytes = Vec::with_capacity(self.bytes().len() + packed.len() + 8);
-        for (other, value) in iter_fields(self.bytes()).flatten().filter(|(other, _)| *other != number) {
+        let mut bytes = self.encode_without(number);
+        FieldWriter(&mut bytes).add_number(number, value);
+        self.store(bytes);
+    }
+
+    fn encode_without(&self, number: u32) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(self.len() + 64);
+        for (other, value) in FieldReader(self.bytes()).iter().filter(|(other, _)| *other != number) {
             encode_into(&mut bytes, &(other, RawBytes(value)));
         }
-        encode_into(&mut bytes, &(number, RawBytes(&packed)));
-        if replaces {
-            bytes.shrink_to_fit(); // a record lasts as long as its session
-        }
-        self.0 = Some(Arc::new(bytes));
+        bytes
+    }
+
+    fn store(&mut self, mut bytes: Vec<u8>) {
+        bytes.shrink_to_fit(); // a record lasts as long as its session
+        self.0 = (!bytes.is_empty()).then(|| Arc::new(bytes));
     }
 
     #[inline]
@@ -147,19 +146,94 @@ impl ExtensionFields {
         self.0.as_ref().map_or(&[], |bytes| bytes)
     }
 
-    /// Parses the bytes after a message, which must consist entirely of fields.
-    #[inline]
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, Malformed> {
-        for field in iter_fields(bytes) {
-            field?;
-        }
+        FieldReader::parse(bytes)?;
         Ok(Self((!bytes.is_empty()).then(|| Arc::new(bytes.to_vec()))))
+    }
+}
+
+/// Reads encoded fields in place.
+#[derive(Clone, Copy, Debug)]
+pub struct FieldReader<'a>(&'a [u8]);
+
+impl<'a> FieldReader<'a> {
+    /// Checks that `bytes` consist entirely of fields.
+    #[inline]
+    pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self, Malformed> {
+        let mut rest = bytes;
+        while !rest.is_empty() {
+            (_, rest) = split_field(rest)?;
+        }
+        Ok(Self(bytes))
+    }
+
+    /// The value of a field; `None` if it is missing or can't be decoded.
+    pub fn get<T: Deserialize<'a>>(self, field: Field) -> Option<T> {
+        decode(self.find(field)?).ok()
+    }
+
+    #[inline]
+    fn find(self, field: Field) -> Option<&'a [u8]> {
+        self.iter().find(|(number, _)| *number == field as u32).map(|(_, value)| value)
+    }
+
+    #[inline]
+    pub(crate) fn iter(mut self) -> impl Iterator<Item = EncodedField<'a>> {
+        std::iter::from_fn(move || {
+            if self.0.is_empty() {
+                return None;
+            }
+            let (field, rest) = split_field(self.0).ok()?;
+            self.0 = rest;
+            Some(field)
+        })
+    }
+}
+
+/// Returns the first field, and the bytes after it.
+#[inline]
+fn split_field(bytes: &[u8]) -> Result<(EncodedField<'_>, &[u8]), Malformed> {
+    // Every forwarded call has such fields, and bincode would take five times as long.
+    if let [number @ ..=SINGLE_BYTE_MAX, len @ ..=SINGLE_BYTE_MAX, rest @ ..] = bytes {
+        let (value, rest) = rest.split_at_checked(usize::from(*len)).ok_or(Malformed)?;
+        return Ok(((u32::from(*number), value), rest));
+    }
+    decode_prefix(bytes)
+}
+
+/// Appends fields to a message's encoding.
+#[derive(Debug)]
+pub struct FieldWriter<'a>(pub(crate) &'a mut Vec<u8>);
+
+impl FieldWriter<'_> {
+    /// Adds a field, which must not have been added before.
+    pub fn add(&mut self, field: Field, value: &impl Serialize) {
+        self.add_number(field as u32, value);
+    }
+
+    fn add_number(&mut self, number: u32, value: &impl Serialize) {
+        let bytes = &mut *self.0;
+        let start = bytes.len();
+        bytes.extend_from_slice(&[0; 2]); // the number and the length, which mostly take a byte each
+        encode_into(bytes, value);
+
+        let len = bytes.len() - start - 2;
+        match (u8::try_from(number), u8::try_from(len)) {
+            (Ok(number @ ..=SINGLE_BYTE_MAX), Ok(len @ ..=SINGLE_BYTE_MAX)) => {
+                bytes[start..start + 2].copy_from_slice(&[number, len]);
+            }
+            _ => {
+                let mut head = Vec::new();
+                encode_into(&mut head, &(number, len));
+                bytes.splice(start..start + 2, head);
+            }
+        }
     }
 }
 
 impl fmt::Debug for ExtensionFields {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let lens = iter_fields(self.bytes()).flatten().map(|(number, value)| (number, value.len()));
+        let lens = FieldReader(self.bytes()).iter().map(|(number, value)| (number, value.len()));
         f.debug_map().entries(lens).finish()
     }
 }
@@ -186,24 +260,6 @@ impl Serialize for RawBytes<'_> {
     }
 }
 
-/// Returns the encoded value of field `number`.
-#[inline]
-pub(crate) fn find(fields: &[u8], number: u32) -> Option<&[u8]> {
-    iter_fields(fields).flatten().find(|(other, _)| *other == number).map(|(_, value)| value)
-}
-
-/// Iterates over encoded fields, stopping after the first malformed one.
-fn iter_fields(mut left: &[u8]) -> impl Iterator<Item = Result<(u32, &[u8]), Malformed>> {
-    std::iter::from_fn(move || {
-        if left.is_empty() {
-            return None;
-        }
-        let field = decode_prefix(left);
-        left = field.as_ref().map_or(&[], |(_, rest)| rest);
-        Some(field.map(|(field, _)| field))
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -217,7 +273,7 @@ mod tests {
         fields.set_number(7_000, &"text");
         fields.set(Field::Whole, &301u32);
         assert_eq!(fields.get(Field::Whole), Some(301u32));
-        assert_eq!(find(fields.bytes(), 7_000), Some(b"\x04text".as_slice()));
+        assert_eq!(FieldReader(fields.bytes()).iter().next(), Some((7_000, b"\x04text".as_slice())));
         assert_eq!(fields.get::<&str>(Field::Whole), None, "not a text");
         assert_eq!(ExtensionFields::parse(fields.bytes()), Ok(fields.clone()));
         let cut = &fields.bytes()[..fields.bytes().len() - 1];
@@ -225,6 +281,18 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn short_forms_agree_with_bincode(number in 245..260_u32, len in 240..260_usize) {
+            let (value, mut encoded_value, mut expected) = (vec![7_u8; len], Vec::new(), Vec::new());
+            encode_into(&mut encoded_value, &value);
+            encode_into(&mut expected, &(number, RawBytes(&encoded_value)));
+
+            let mut written = Vec::new();
+            FieldWriter(&mut written).add_number(number, &value);
+            prop_assert_eq!(&written, &expected);
+            prop_assert_eq!(split_field(&written), decode_prefix(&written));
+        }
+
         #[test]
         fn parsed_fields_preserve_their_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
             if let Ok(fields) = ExtensionFields::parse(&bytes) {

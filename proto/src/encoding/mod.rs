@@ -2,8 +2,7 @@
 
 mod fields;
 
-pub(crate) use fields::find;
-pub use fields::{ExtensionFields, Field};
+pub use fields::{ExtensionFields, Field, FieldReader, FieldWriter};
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use serde::{Deserialize, Serialize};

@@ -3,8 +3,8 @@
 //! A frame is `1 (1) | kind (1) | length (4, big endian) | payload`. The payload is the base encoding, followed by
 //! [extension fields](super::ExtensionFields). A length over [`PAYLOAD_LEN_MAX`] is rejected before memory is allocated.
 
-use super::{ExtensionFields, Field, FrameKind};
-use crate::encoding::{self, Malformed, decode, decode_prefix, encode_into, find};
+use super::{Field, FieldReader, FieldWriter, FrameKind};
+use crate::encoding::{self, Malformed, decode_prefix, encode_into};
 use serde::{Deserialize, Serialize};
 
 /// The version of the payloads, which nodes name in their handshakes and in gossip.
@@ -20,11 +20,9 @@ pub const PAYLOAD_LEN_MAX: usize = encoding::LEN_MAX;
 pub trait WireMessage: Sized {
     const KIND: FrameKind;
 
-    fn fields(&self) -> ExtensionFields {
-        ExtensionFields::default()
-    }
+    fn write_fields(&self, _: &mut FieldWriter<'_>) {}
 
-    fn apply_fields(&mut self, _: &ExtensionFields) {}
+    fn apply_fields(&mut self, _: FieldReader<'_>) {}
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -83,7 +81,7 @@ pub fn encode_frame<M: WireMessage + Serialize>(message: &M) -> Result<Vec<u8>, 
     let mut bytes = Vec::with_capacity(1024); // enough for most calls' heads
     bytes.extend_from_slice(&[0; FRAME_HEAD_LEN]);
     encode_into(&mut bytes, message);
-    bytes.extend_from_slice(message.fields().bytes());
+    message.write_fields(&mut FieldWriter(&mut bytes));
 
     let len = bytes.len() - FRAME_HEAD_LEN;
     if len > PAYLOAD_LEN_MAX {
@@ -110,22 +108,28 @@ pub fn decode_payload<'a, M: WireMessage + Deserialize<'a>>(
     }
     let (mut message, rest): (M, _) = decode_prefix(bytes)?;
     if !rest.is_empty() {
-        let fields = ExtensionFields::parse(rest)?;
+        let fields = FieldReader::parse(rest)?;
         // If the complete message has a variant unknown to this node, keep its substitute.
-        if let Some(Ok(whole)) = find(rest, Field::Whole as u32).map(decode) {
+        if let Some(whole) = fields.get(Field::Whole) {
             message = whole;
         }
-        message.apply_fields(&fields);
+        message.apply_fields(fields);
     }
     Ok(message)
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use super::super::{FetchRecord, SessionAccepted};
+    use super::super::{ExtensionFields, FetchRecord, SessionAccepted};
     use super::*;
     use crate::id::Nonce;
     use proptest::prelude::*;
+
+    pub(crate) fn encoded_fields(message: &impl WireMessage) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        message.write_fields(&mut FieldWriter(&mut bytes));
+        bytes
+    }
 
     /// Asserts that a message encodes to the `golden` hex bytes, and decodes back.
     pub(crate) fn assert_golden<M>(message: &M, golden: &str)
@@ -153,8 +157,7 @@ pub(crate) mod tests {
 
     #[test]
     fn ignores_fields_of_later_versions() {
-        let no_fields = WireMessage::fields(&SessionAccepted {});
-        assert!(no_fields.is_empty());
+        assert!(encoded_fields(&SessionAccepted {}).is_empty());
         let mut frame = encode_frame(&FetchRecord { nonce: Nonce([9; 12]) }).expect("short enough");
         let mut fields = ExtensionFields::default();
         fields.set_number(60_000, &"a field of a later version");

@@ -1,6 +1,6 @@
 //! Messages about leases and verdicts: small, sealed datagrams that may be lost.
 
-use super::{ExtensionFields, Field, FrameKind, Seating, WireMessage};
+use super::{Field, FieldReader, FieldWriter, FrameKind, Seating, WireMessage};
 use crate::id::NodeRef;
 use serde::{Deserialize, Serialize};
 
@@ -141,23 +141,21 @@ pub enum VetoReason {
 impl WireMessage for LeaseMessage {
     const KIND: FrameKind = FrameKind::LeaseMessage;
 
-    fn fields(&self) -> ExtensionFields {
-        let mut fields = ExtensionFields::default();
+    fn write_fields(&self, fields: &mut FieldWriter<'_>) {
         if let LeaseMessageBody::Beat { takeover_after: Some(silence), .. }
         | LeaseMessageBody::Acked { takeover_after: Some(silence), .. } = &self.body
         {
-            fields.set(Field::TakeoverAfter, silence);
+            fields.add(Field::TakeoverAfter, silence);
         }
         if self.is_draining {
-            fields.set(Field::IsDraining, &true);
+            fields.add(Field::IsDraining, &true);
         }
         if let Some(seating) = &self.seating {
-            fields.set(Field::Seating, seating);
+            fields.add(Field::Seating, seating);
         }
-        fields
     }
 
-    fn apply_fields(&mut self, fields: &ExtensionFields) {
+    fn apply_fields(&mut self, fields: FieldReader<'_>) {
         if let LeaseMessageBody::Beat { takeover_after, .. }
         | LeaseMessageBody::Acked { takeover_after, .. } = &mut self.body
         {
@@ -175,6 +173,7 @@ mod tests {
     use crate::wire::EraId;
     use crate::wire::codec;
     use crate::wire::codec::tests::assert_golden;
+    use crate::wire::codec::tests::encoded_fields;
 
     fn node(tag: u32) -> NodeRef {
         NodeRef { tag: Tag(tag), inc: Incarnation(u64::from(tag) + 4) }
@@ -246,8 +245,8 @@ mod tests {
     fn drain_is_a_field() {
         let plain = LeaseMessage::new(node(1), node(2), LeaseMessageBody::Fenced);
         let draining = LeaseMessage { is_draining: true, ..plain.clone() };
-        assert_eq!(draining.fields().bytes(), [25, 1, 1]);
-        assert!(plain.fields().is_empty());
+        assert_eq!(encoded_fields(&draining), [25, 1, 1]);
+        assert!(encoded_fields(&plain).is_empty());
     }
 
     #[test]

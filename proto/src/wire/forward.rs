@@ -1,6 +1,6 @@
 //! A request that is forwarded to the node that owns its session, and the response.
 
-use super::{ExtensionFields, Field, FrameKind, WireMessage};
+use super::{Field, FieldReader, FieldWriter, FrameKind, WireMessage};
 use crate::encoding::decode;
 use crate::id::{Fingerprint, NodeRef, Principal, RouteId, UpstreamTag};
 use serde::{Deserialize, Serialize, Serializer};
@@ -212,30 +212,28 @@ pub(super) type EntryField = (Option<IpAddr>, bool);
 impl WireMessage for ForwardHead<'_> {
     const KIND: FrameKind = FrameKind::ForwardHead;
 
-    fn fields(&self) -> ExtensionFields {
-        let mut fields = ExtensionFields::default();
+    fn write_fields(&self, fields: &mut FieldWriter<'_>) {
         if self.client.is_some() || self.wants_upstream {
-            fields.set(Field::Entry, &(self.client, self.wants_upstream));
+            fields.add(Field::Entry, &(self.client, self.wants_upstream));
         }
         if self.wants_translation {
-            fields.set(Field::WantsTranslation, &true);
+            fields.add(Field::WantsTranslation, &true);
         }
         if self.waited_ms > 0 {
-            fields.set(Field::Waited, &self.waited_ms);
+            fields.add(Field::Waited, &self.waited_ms);
         }
         if let Some(values) = &self.caller_values {
-            fields.set(Field::CallerValues, values);
+            fields.add(Field::CallerValues, values);
         }
         if let Some(replica) = self.replica {
-            fields.set(Field::Replica, &replica.0);
+            fields.add(Field::Replica, &replica.0);
         }
         if let Some(client) = &self.plain_client {
-            fields.set(Field::PlainClient, client);
+            fields.add(Field::PlainClient, client);
         }
-        fields
     }
 
-    fn apply_fields(&mut self, fields: &ExtensionFields) {
+    fn apply_fields(&mut self, fields: FieldReader<'_>) {
         // One pass, because every forwarded call runs this.
         for (number, value) in fields.iter() {
             if number == Field::Entry as u32 {
@@ -258,21 +256,19 @@ impl WireMessage for ForwardHead<'_> {
 impl WireMessage for ForwardResponseHead<'_> {
     const KIND: FrameKind = FrameKind::ForwardResponseHead;
 
-    fn fields(&self) -> ExtensionFields {
-        let mut fields = ExtensionFields::default();
+    fn write_fields(&self, fields: &mut FieldWriter<'_>) {
         if let Some(upstream) = &self.upstream {
-            fields.set(Field::Upstream, upstream);
+            fields.add(Field::Upstream, upstream);
         }
         if self.is_body_ready {
-            fields.set(Field::BodyIsReady, &true);
+            fields.add(Field::BodyIsReady, &true);
         }
         if self.is_body_framed {
-            fields.set(Field::BodyIsFramed, &true);
+            fields.add(Field::BodyIsFramed, &true);
         }
-        fields
     }
 
-    fn apply_fields(&mut self, fields: &ExtensionFields) {
+    fn apply_fields(&mut self, fields: FieldReader<'_>) {
         self.upstream = fields.get::<&str>(Field::Upstream).map(Arc::from);
         self.is_body_ready = fields.get(Field::BodyIsReady).unwrap_or_default();
         self.is_body_framed = fields.get(Field::BodyIsFramed).unwrap_or_default();
@@ -291,6 +287,7 @@ mod tests {
     use crate::id::{Incarnation, Tag};
     use crate::wire::codec;
     use crate::wire::codec::tests::assert_golden;
+    use crate::wire::codec::tests::encoded_fields;
 
     fn forward_head() -> ForwardHead<'static> {
         ForwardHead {
@@ -363,7 +360,7 @@ mod tests {
     fn caller_values_match_golden_bytes() {
         let values = CallerValueMap::from([("a".into(), Some("1".into())), ("b".into(), None)]);
         let forward = ForwardHead { caller_values: Some(Cow::Owned(values)), ..forward_head() };
-        assert_eq!(forward.fields().bytes(), b"\x0f\x09\x02\x01a\x01\x011\x01b\x00");
+        assert_eq!(encoded_fields(&forward), b"\x0f\x09\x02\x01a\x01\x011\x01b\x00");
 
         let frame = codec::encode_frame(&forward).expect("short enough");
         assert_eq!(codec::read::<ForwardHead<'_>>(&frame).expect("a message"), forward);
@@ -378,7 +375,7 @@ mod tests {
             is_body_framed: true,
         };
         let forward = ForwardHead { plain_client: Some(client), ..forward_head() };
-        assert_eq!(forward.fields().bytes(), b"\x1b\x05\x01\x07\x00\x01\x01");
+        assert_eq!(encoded_fields(&forward), b"\x1b\x05\x01\x07\x00\x01\x01");
         let frame = codec::encode_frame(&forward).expect("short enough");
         assert_eq!(codec::read::<ForwardHead<'_>>(&frame).expect("a message"), forward);
 

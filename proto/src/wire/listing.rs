@@ -1,6 +1,6 @@
 //! Messages for operator queries: list, explain and end sessions, and report a node's load.
 
-use super::{ExtensionFields, Field, FrameKind, GoneReason, Phase, WireMessage};
+use super::{ExtensionFields, Field, FieldReader, FieldWriter, FrameKind, GoneReason, Phase, WireMessage};
 use crate::id::{Birth, NodeName, NodeRef, Nonce};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -208,32 +208,30 @@ pub(super) type ReplicasField = Vec<(u32, Arc<str>)>;
 impl WireMessage for SessionsListed {
     const KIND: FrameKind = FrameKind::SessionsListed;
 
-    fn fields(&self) -> ExtensionFields {
+    fn write_fields(&self, fields: &mut FieldWriter<'_>) {
         let servers = (0u32..).zip(&self.sessions).map(|(position, report)| (position, report.server));
         let reported: Vec<_> = servers.filter(|(_, server)| *server != ServerReport::default()).collect();
-        let mut fields = ExtensionFields::default();
         if !reported.is_empty() {
-            fields.set(Field::Servers, &reported);
+            fields.add(Field::Servers, &reported);
         }
         let members = (0u32..).zip(&self.sessions).map(|(index, session)| (index, &session.members));
         let members: Vec<_> = members.filter(|(_, members)| !members.is_empty()).collect();
         if !members.is_empty() {
-            fields.set(Field::ListedMembers, &members);
+            fields.add(Field::ListedMembers, &members);
         }
         let ids = (0u32..).zip(&self.sessions).map(|(index, session)| (index, &session.birth.fields));
         let ids: Vec<_> = ids.filter(|(_, id_fields)| !id_fields.is_empty()).collect();
         if !ids.is_empty() {
-            fields.set(Field::ListedIds, &ids);
+            fields.add(Field::ListedIds, &ids);
         }
         let replicas = (0u32..).zip(&self.sessions);
         let replicas = Vec::from_iter(replicas.filter_map(|(index, it)| Some((index, it.replica.as_ref()?))));
         if !replicas.is_empty() {
-            fields.set(Field::ListedReplicas, &replicas);
+            fields.add(Field::ListedReplicas, &replicas);
         }
-        fields
     }
 
-    fn apply_fields(&mut self, fields: &ExtensionFields) {
+    fn apply_fields(&mut self, fields: FieldReader<'_>) {
         for (position, server) in fields.get::<ServersField>(Field::Servers).unwrap_or_default() {
             if let Some(report) = self.sessions.get_mut(position as usize) {
                 report.server = server;
@@ -276,6 +274,7 @@ mod tests {
     use super::*;
     use crate::id::{Incarnation, RouteId, Tag, UpstreamBirth};
     use crate::wire::codec::tests::assert_golden;
+    use crate::wire::codec::tests::encoded_fields;
     use crate::wire::codec::{self, PAYLOAD_LEN_MAX};
 
     fn birth(upstream: Option<UpstreamBirth>) -> Birth {
@@ -304,10 +303,10 @@ mod tests {
     fn member_sessions_are_encoded_in_an_extension_field() {
         let merged = SessionReport { members: vec![Nonce([7; 12])], ..report(None, "b") };
         let listed = SessionsListed { digest: 0, sessions: vec![report(None, "a"), merged], more: false };
-        assert_eq!(listed.fields().bytes(), [&[12, 15, 1, 1, 1][..], &[7; 12]].concat());
+        assert_eq!(encoded_fields(&listed), [&[12, 15, 1, 1, 1][..], &[7; 12]].concat());
         let mut read = listed.clone();
         read.sessions[1].members.clear();
-        read.apply_fields(&listed.fields());
+        read.apply_fields(FieldReader::parse(&encoded_fields(&listed)).expect("fields"));
         assert_eq!(read, listed);
     }
 

@@ -44,7 +44,7 @@ mod upstreams;
 mod usage;
 mod verdicts;
 
-pub use crate::encoding::{ExtensionFields, Field};
+pub use crate::encoding::{ExtensionFields, Field, FieldReader, FieldWriter};
 pub use announcement::{NodeInfo, OLDEST_RELEASE, version_numbers};
 pub use call_limit::{AcquireCall, AcquireCallResponse, CallCount, CallCountsStored, StoreCallCounts};
 pub use codec::{CodecError, FRAME_HEAD_LEN, FrameHead, WIRE_VERSION, WireMessage};

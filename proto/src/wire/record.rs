@@ -1,6 +1,6 @@
 //! Session records, and the messages that replicate them. The messages use streams, since they are large and must arrive.
 
-use super::{ExtensionFields, Field, FrameKind, GoneReason, Verdict, WireMessage};
+use super::{ExtensionFields, Field, FieldReader, FieldWriter, FrameKind, GoneReason, Verdict, WireMessage};
 use crate::id::{Birth, NodeRef, Nonce, UpstreamBirth};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -144,7 +144,10 @@ pub struct RecordFetched {
 /// A record's index in the message, its extension fields, and those of its session id.
 pub(super) type RecordFields = (u32, ExtensionFields, ExtensionFields);
 
-fn collect_record_fields<'a>(records: impl Iterator<Item = Option<&'a Arc<Record>>>) -> ExtensionFields {
+fn write_record_fields<'a>(
+    fields: &mut FieldWriter<'_>,
+    records: impl Iterator<Item = Option<&'a Arc<Record>>>,
+) {
     let mut record_fields = Vec::<RecordFields>::new();
     for (index, record) in (0..).zip(records) {
         if let Some(record) = record
@@ -154,15 +157,13 @@ fn collect_record_fields<'a>(records: impl Iterator<Item = Option<&'a Arc<Record
         }
     }
 
-    let mut fields = ExtensionFields::default();
     if !record_fields.is_empty() {
-        fields.set(Field::OfRecords, &record_fields);
+        fields.add(Field::OfRecords, &record_fields);
     }
-    fields
 }
 
 fn apply_record_fields<'a>(
-    fields: &ExtensionFields,
+    fields: FieldReader<'_>,
     records: impl Iterator<Item = Option<&'a mut Arc<Record>>>,
 ) {
     let mut all =
@@ -197,11 +198,11 @@ impl RecordUpdate {
 impl WireMessage for StoreRecords {
     const KIND: FrameKind = FrameKind::StoreRecords;
 
-    fn fields(&self) -> ExtensionFields {
-        collect_record_fields(self.items.iter().map(RecordUpdate::record))
+    fn write_fields(&self, fields: &mut FieldWriter<'_>) {
+        write_record_fields(fields, self.items.iter().map(RecordUpdate::record));
     }
 
-    fn apply_fields(&mut self, fields: &ExtensionFields) {
+    fn apply_fields(&mut self, fields: FieldReader<'_>) {
         apply_record_fields(fields, self.items.iter_mut().map(RecordUpdate::record_mut));
     }
 }
@@ -209,18 +210,17 @@ impl WireMessage for StoreRecords {
 impl WireMessage for HandOverSession {
     const KIND: FrameKind = FrameKind::HandOverSession;
 
-    fn fields(&self) -> ExtensionFields {
-        let mut fields = collect_record_fields([Some(&self.record)].into_iter());
+    fn write_fields(&self, fields: &mut FieldWriter<'_>) {
+        write_record_fields(fields, [Some(&self.record)].into_iter());
         if !self.expected.is_empty() {
-            fields.set(Field::ExpectedVerdicts, &self.expected);
+            fields.add(Field::ExpectedVerdicts, &self.expected);
         }
         if let Some(idle_ms) = self.idle_ms {
-            fields.set(Field::IdleTime, &idle_ms);
+            fields.add(Field::IdleTime, &idle_ms);
         }
-        fields
     }
 
-    fn apply_fields(&mut self, fields: &ExtensionFields) {
+    fn apply_fields(&mut self, fields: FieldReader<'_>) {
         apply_record_fields(fields, [Some(&mut self.record)].into_iter());
         self.expected = fields.get(Field::ExpectedVerdicts).unwrap_or_default();
         self.idle_ms = fields.get(Field::IdleTime);
@@ -232,11 +232,11 @@ wire_messages!(RecordsStored, SessionAccepted, FetchRecord);
 impl WireMessage for RecordFetched {
     const KIND: FrameKind = FrameKind::RecordFetched;
 
-    fn fields(&self) -> ExtensionFields {
-        collect_record_fields(self.item.iter().map(RecordUpdate::record))
+    fn write_fields(&self, fields: &mut FieldWriter<'_>) {
+        write_record_fields(fields, self.item.iter().map(RecordUpdate::record));
     }
 
-    fn apply_fields(&mut self, fields: &ExtensionFields) {
+    fn apply_fields(&mut self, fields: FieldReader<'_>) {
         apply_record_fields(fields, self.item.iter_mut().map(RecordUpdate::record_mut));
     }
 }

@@ -82,8 +82,9 @@ pub struct Electorate {
 mod tests {
     use super::*;
     use crate::protocol::WITNESSES_MAX;
+    use crate::wire::codec::tests::encoded_fields;
     use crate::wire::codec::{self, tests::assert_golden};
-    use crate::wire::{LeaseMessage, LeaseMessageBody, WireMessage};
+    use crate::wire::{LeaseMessage, LeaseMessageBody};
 
     fn message(node: NodeRef, number: u32, era_nodes: usize, seats: usize) -> LeaseMessage {
         let era = EraId { number, digest: Fingerprint(node.inc.0) };
@@ -117,7 +118,7 @@ mod tests {
     fn seating_matches_golden_bytes() {
         let message = message(NodeRef { tag: Tag(1), inc: Incarnation(5) }, 2, 2, 1);
         let golden = [26, 23, 2, 5, 5, 1, 1, 0, 1, 2, 5, 1, 1, 5, 1, 1, 5, 1, 1, 5, 2, 5, 5, 1, 1];
-        assert_eq!(message.fields().bytes(), golden);
+        assert_eq!(encoded_fields(&message), golden);
         assert_golden(&LeaseMessage { seating: None, ..message }, "010a000000080105010501050205");
     }
 

@@ -2,7 +2,7 @@
 //! The limits keep each response within one frame.
 
 use super::{FrameKind, WireMessage};
-use crate::encoding::{ExtensionFields, Field};
+use crate::encoding::{Field, FieldReader, FieldWriter};
 use crate::id::{Principal, RouteId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -152,13 +152,11 @@ wire_messages!(GetRouteCalls, RouteCallsListed, GetStderr, GetCallerNames);
 impl WireMessage for StderrListed {
     const KIND: FrameKind = FrameKind::StderrListed;
 
-    fn fields(&self) -> ExtensionFields {
-        let mut fields = ExtensionFields::default();
-        fields.set(Field::StderrCallers, &Vec::from_iter(self.lines.iter().map(|line| line.caller)));
-        fields
+    fn write_fields(&self, fields: &mut FieldWriter<'_>) {
+        fields.add(Field::StderrCallers, &Vec::from_iter(self.lines.iter().map(|line| line.caller)));
     }
 
-    fn apply_fields(&mut self, fields: &ExtensionFields) {
+    fn apply_fields(&mut self, fields: FieldReader<'_>) {
         let callers: Vec<Option<Principal>> = fields.get(Field::StderrCallers).unwrap_or_default();
         for (line, caller) in self.lines.iter_mut().zip(callers) {
             line.caller = caller;
@@ -169,15 +167,13 @@ impl WireMessage for StderrListed {
 impl WireMessage for CallerNamesListed {
     const KIND: FrameKind = FrameKind::CallerNamesListed;
 
-    fn fields(&self) -> ExtensionFields {
-        let mut fields = ExtensionFields::default();
+    fn write_fields(&self, fields: &mut FieldWriter<'_>) {
         if !self.aliases.is_empty() {
-            fields.set(Field::CallerAliases, &self.aliases);
+            fields.add(Field::CallerAliases, &self.aliases);
         }
-        fields
     }
 
-    fn apply_fields(&mut self, fields: &ExtensionFields) {
+    fn apply_fields(&mut self, fields: FieldReader<'_>) {
         self.aliases = fields.get(Field::CallerAliases).unwrap_or_default();
     }
 }
