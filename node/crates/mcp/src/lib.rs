@@ -26,6 +26,7 @@ mod peek;
 mod raw_object;
 mod resources;
 mod respond;
+mod result_cache;
 mod rpc;
 mod scan;
 pub mod sole_message;
@@ -57,6 +58,7 @@ pub use peek::{Calls, MessageInfo, RpcParseError, peek};
 pub use raw_object::RawObject;
 pub use resources::subscription_covers;
 pub use respond::{empty_response, event_stream_response, json_with_status};
+pub use result_cache::{ResultCache, ResultKey};
 pub use ringway_http::headers::PROTOCOL_VERSION;
 pub use rpc::{
     Id, NotificationTarget, SESSION_STATE, creates_task, is_response, negotiated_revision, split_batch,
@@ -73,7 +75,7 @@ pub use summary::{
 };
 pub use timers::{CALL_RETENTION, QUICK_CALL_TIME};
 pub use tool_list::{ListFilter, UnparsableList};
-pub use tools::{ToolEffect, read_only_tools, requested_log_level, resource_uri, tool_effects};
+pub use tools::{ToolEffect, ToolEffects, read_only_tools, requested_log_level, resource_uri, tool_effects};
 
 use ringway_http::headers::{FieldValue, Headers, SESSION_ID};
 

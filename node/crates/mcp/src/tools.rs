@@ -1,9 +1,11 @@
 //! Parses the tool annotations that make a call safe to repeat, and the parameters of some requests.
 
 use super::object::{Object, parse_at};
+use super::result_cache::{ResultCache, ResultKey};
 use super::sse;
 use serde::Deserialize;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 #[derive(Deserialize)]
 struct AnnotatedTool {
@@ -28,20 +30,29 @@ pub enum ToolEffect {
     Unknown,
 }
 
-/// Maps each tool in a `tools/list` response to its effect.
-pub fn tool_effects(body: &[u8], is_event_stream: bool) -> BTreeMap<String, ToolEffect> {
-    let listed = |json: &[u8]| parse_at::<Vec<Object<AnnotatedTool>>>(json, &["result", "tools"]);
-    let tools = if is_event_stream {
-        sse::split_events(body).find_map(|event| listed(&event.data))
+/// The effect of each tool in a list. Equal lists mostly share one.
+pub type ToolEffects = Arc<BTreeMap<String, ToolEffect>>;
+
+/// Reads a response to `tools/list`.
+pub fn tool_effects(body: &[u8], is_event_stream: bool) -> ToolEffects {
+    static LISTS: ResultCache<ResultKey, Option<ToolEffects>, 64> = ResultCache::new();
+    let read = |message: &[u8]| LISTS.get_or_derive(ResultKey::of(message), || parse_effects(message));
+    let effects = if is_event_stream {
+        sse::split_events(body).find_map(|event| read(&event.data))
     } else {
-        listed(body)
+        read(body)
     };
+    effects.unwrap_or_default()
+}
+
+fn parse_effects(message: &[u8]) -> Option<ToolEffects> {
+    let tools = parse_at::<Vec<Object<AnnotatedTool>>>(message, &["result", "tools"])?;
     let effect = |annotations| match annotations {
         Annotations { read_only_hint: true, .. } => ToolEffect::ReadOnly,
         Annotations { idempotent_hint: true, .. } => ToolEffect::Idempotent,
         Annotations { .. } => ToolEffect::Unknown,
     };
-    tools.into_iter().flatten().map(|Object(tool)| (tool.name, effect(tool.annotations.0))).collect()
+    Some(Arc::new(tools.into_iter().map(|Object(tool)| (tool.name, effect(tool.annotations.0))).collect()))
 }
 
 /// Returns the tools that a `tools/list` response annotates with `readOnlyHint`.
@@ -77,10 +88,10 @@ mod tests {
             {"name":"plain"},{"name":"append","annotations":{}}]}}"#;
         let expected = [("append", Unknown), ("plain", Unknown), ("put", Idempotent), ("read", ReadOnly)]
             .map(|(name, effect)| (name.to_owned(), effect));
-        assert_eq!(tool_effects(json, false), expected.clone().into());
+        assert_eq!(*tool_effects(json, false), expected.clone().into());
         let line: String = String::from_utf8_lossy(json).replace('\n', "");
         let events = format!("id: 1\ndata: \n\ndata: {line}\n\n");
-        assert_eq!(tool_effects(events.as_bytes(), true), expected.into());
+        assert_eq!(*tool_effects(events.as_bytes(), true), expected.into());
         assert!(tool_effects(b"nonsense", false).is_empty());
     }
 

@@ -2,7 +2,7 @@
 
 use crate::capabilities::TASKS;
 use crate::gateway::MemberEvent;
-use crate::list_items::{ListKind, template_start};
+use crate::list_items::{APP_URIS, FORBIDDEN, ListItem, ListKind, TASK_SUPPORT, template_start};
 use crate::lists::{Freshness, MountList, await_any, gather};
 use crate::member::{Member, Mount};
 use crate::{cached_lists, marks, omissions, resolve};
@@ -17,10 +17,6 @@ use std::sync::Arc;
 
 /// Limit on the length of a tool's name. Several model APIs reject longer names.
 const NAME_LEN_MAX: usize = 64;
-const TASK_SUPPORT: &[&str] = &["execution", "taskSupport"];
-/// The JSON paths at which a tool's definition can name the URI of its MCP App.
-const APP_URIS: [&[&str]; 3] =
-    [&["_meta", "ui", "resourceUri"], &["_meta", "ui/resourceUri"], &["_meta", "openai/outputTemplate"]];
 
 /// Returns the response to a client's list request.
 pub(crate) async fn respond(
@@ -64,16 +60,16 @@ pub(crate) async fn respond(
     omissions::name_incomplete(response, &Vec::from_iter(incomplete.map(|(mount, _)| &*mount.member.path)))
 }
 
-/// Returns the member, key and JSON of each well-formed item.
-fn items<'a>((mount, items): &'a MountList<'a>) -> impl Iterator<Item = (&'a Mount, &'a str, Bytes)> {
+/// Returns each well-formed item with its member.
+fn items<'a>((mount, items): &'a MountList<'a>) -> impl Iterator<Item = (&'a Mount, &'a ListItem)> {
     let items = items.as_deref().unwrap_or_default().iter();
-    items.filter_map(move |item| Some((*mount, &*item.key, item.json.clone()?)))
+    items.filter(|item| item.json.is_some()).map(move |item| (*mount, item))
 }
 
 /// Joins lists of tools or prompts. If several members list a name, the member with the longest prefix owns it.
 fn join_tools_or_prompts(lists: &[MountList<'_>], kind: ListKind) -> Vec<Bytes> {
     let mut owners = HashMap::new();
-    for (mount, key, _) in lists.iter().flat_map(items) {
+    for (mount, ListItem { key, .. }) in lists.iter().flat_map(items) {
         let owner = owners.entry(format!("{}{key}", mount.prefix)).or_insert(mount);
         if mount.prefix.len() > owner.prefix.len() {
             *owner = mount;
@@ -86,7 +82,7 @@ fn join_tools_or_prompts(lists: &[MountList<'_>], kind: ListKind) -> Vec<Bytes> 
 
     let mut app_owners = HashMap::new();
     let mut joined = Vec::new();
-    for (mount, key, mut json) in lists.iter().flat_map(items) {
+    for (mount, item @ ListItem { key, .. }) in lists.iter().flat_map(items) {
         let Mount { member, prefix } = mount;
         let name = format!("{prefix}{key}");
         let reserved = resolve::member_reserving_name(lists.iter().map(|(mount, _)| *mount), kind, &name);
@@ -114,15 +110,21 @@ fn join_tools_or_prompts(lists: &[MountList<'_>], kind: ListKind) -> Vec<Bytes> 
             continue;
         }
 
+        let Some(mut json) = item.json_with_prefix(prefix) else { continue };
         if kind == ListKind::Tools {
             if name.len() > NAME_LEN_MAX {
                 let detail = || format!("{name:.200} has more than {NAME_LEN_MAX} characters");
                 member.report_once(MemberEvent::NameTooLong, detail);
             }
-            let Some(tool) = adjust_task_support(member, key, json) else { continue };
-            json = mark_shared_app(tool, owner, &mut app_owners);
+            if item.supports_tasks {
+                let Some(tool) = adjust_task_support(member, key, json) else { continue };
+                json = tool;
+            }
+            if item.names_app {
+                json = mark_shared_app(json, owner, &mut app_owners);
+            }
         }
-        joined.push(if prefix.is_empty() { json } else { edit::prepend(json, &["name"], prefix) });
+        joined.push(json);
     }
     joined
 }
@@ -163,7 +165,7 @@ fn adjust_task_support(member: &Member, name: &str, tool: Bytes) -> Option<Bytes
         member.report_omitted(ListKind::Tools, name, cause);
         return None;
     }
-    Some(edit::replace(tool, TASK_SUPPORT, |_| "\"forbidden\"".into()))
+    Some(edit::replace(tool, TASK_SUPPORT, |_| FORBIDDEN.into()))
 }
 
 /// Adds the member's path to the URI of a tool's MCP App, if an earlier member uses the same URI.
@@ -186,7 +188,8 @@ fn join_uris(lists: &[MountList<'_>], kind: ListKind) -> Vec<Bytes> {
         follows_unknown |= list.1.is_none();
         let member = &list.0.member;
         let mut unmarked = Vec::new();
-        for (_, key, json) in items(list) {
+        for (_, item) in items(list) {
+            let (key, Some(json)) = (&*item.key, item.json.clone()) else { continue };
             let uri_start = if kind == ListKind::Templates { template_start(key) } else { key };
             let is_shared = *owners.entry(uri_start).or_insert(&member.path) != &member.path;
             let is_contested = match member.context.pinned_member(key) {

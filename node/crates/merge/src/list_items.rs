@@ -4,12 +4,21 @@ use crate::cache_key::KeyHasher;
 use crate::interner::Interner;
 use bytes::Bytes;
 use proto::wire::MemberSession;
-use ringway_mcp::Method;
+use ringway_http::budget::BUDGET;
+use ringway_mcp::{self as mcp, Json, Method};
+use serde_json::Value;
 use std::ops::Deref;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Weak};
 use tokio::time::Instant;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) const TASK_SUPPORT: &[&str] = &["execution", "taskSupport"];
+/// The JSON at [`TASK_SUPPORT`] of a tool that can't run as a task.
+pub(crate) const FORBIDDEN: &str = "\"forbidden\"";
+/// The JSON paths at which a tool's definition can name the URI of its MCP App.
+pub(crate) const APP_URIS: [&[&str]; 3] =
+    [&["_meta", "ui", "resourceUri"], &["_meta", "ui/resourceUri"], &["_meta", "openai/outputTemplate"]];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub(crate) enum ListKind {
     Tools,
     Prompts,
@@ -81,6 +90,36 @@ pub(crate) struct ListItem {
     pub(crate) key: Box<str>,
     /// `None` if the item is malformed. Clients can still ask for such an item by its key.
     pub(crate) json: Option<Bytes>,
+    /// Whether a tool offers to run as a task. Like the next fields, this spares each join a parse of the item.
+    pub(crate) supports_tasks: bool,
+    /// Whether a tool has one of the [`APP_URIS`].
+    pub(crate) names_app: bool,
+    /// The offset of the name's first character in `json`.
+    name_offset: Option<usize>,
+}
+
+impl ListItem {
+    pub(crate) fn new(key: Box<str>, json: Option<Bytes>) -> Self {
+        let text = json.as_deref().unwrap_or_default();
+        let value_at = |path| mcp::value_at(Json::valid(text), path);
+        let name = value_at(&["name"]).filter(|name| name.starts_with('"'));
+        Self {
+            supports_tasks: value_at(TASK_SUPPORT).is_some_and(|support| support != FORBIDDEN),
+            names_app: APP_URIS.into_iter().any(|path| value_at(path).is_some()),
+            name_offset: name.map(|name| name.as_ptr().addr() - text.as_ptr().addr() + 1),
+            key,
+            json,
+        }
+    }
+
+    /// Returns the item's JSON with `prefix` before its name.
+    pub(crate) fn json_with_prefix(&self, prefix: &str) -> Option<Bytes> {
+        let json = self.json.as_ref()?;
+        let (Some(offset), false) = (self.name_offset, prefix.is_empty()) else { return Some(json.clone()) };
+        let quoted = Value::from(prefix).to_string();
+        let escaped = &quoted.as_bytes()[1..quoted.len() - 1];
+        Some(BUDGET.count_copy([&json[..offset], escaped, &json[offset..]].concat().into()))
+    }
 }
 
 /// Returns whether a well-formed item has `key`.
@@ -104,6 +143,16 @@ pub(crate) fn template_start(template: &str) -> &str {
 #[derive(Clone)]
 pub(crate) struct ListItems(Arc<StoredList>);
 
+/// Finds a list again for as long as it is in use.
+#[derive(Clone)]
+pub(crate) struct WeakListItems(Weak<StoredList>);
+
+impl WeakListItems {
+    pub(crate) fn upgrade(&self) -> Option<ListItems> {
+        self.0.upgrade().map(ListItems)
+    }
+}
+
 struct StoredList {
     digest: blake3::Hash,
     items: Box<[ListItem]>,
@@ -114,11 +163,15 @@ impl ListItems {
     pub(crate) fn new(items: Vec<ListItem>, is_whole: bool) -> Self {
         static LISTS: Interner<StoredList> = Interner::new();
         let mut hasher = KeyHasher::default();
-        for ListItem { key, json } in &items {
+        for ListItem { key, json, .. } in &items {
             hasher.add(&**key).add(json.as_deref().unwrap_or_default());
         }
         let digest = hasher.add([u8::from(is_whole)]).finish();
         Self(LISTS.intern(digest, StoredList { digest, items: items.into(), is_whole }))
+    }
+
+    pub(crate) fn downgrade(&self) -> WeakListItems {
+        WeakListItems(Arc::downgrade(&self.0))
     }
 
     pub(crate) fn digest(&self) -> blake3::Hash {

@@ -33,7 +33,7 @@ use tokio_util::sync::CancellationToken;
 /// Limit on queued notifications and responses. Equals the limit on requests that may await the client's response.
 const OUTBOX_LEN: usize = 1_024;
 /// Limit on a member's omitted items that one session reports.
-const OMISSIONS_MAX: usize = 20;
+pub(crate) const OMISSIONS_MAX: usize = 20;
 
 /// The state of a member's session.
 #[derive(Clone)]

@@ -6,6 +6,7 @@ pub mod awake;
 mod backoff;
 mod boxed;
 pub mod cores;
+mod digest;
 mod locked;
 mod pacer;
 pub mod periodic;
@@ -19,6 +20,7 @@ pub mod test_util;
 
 pub use backoff::Backoff;
 pub use boxed::{BoxFuture, OutOfLine, boxed, out_of_line, pin_in_place, spawn};
+pub use digest::Digest;
 pub use locked::MutexExt;
 pub use pacer::Pacer;
 pub use poll_on_wake::PollOnWake;

@@ -2,18 +2,9 @@
 
 use super::{Failure, FailureReason};
 use bytes::Bytes;
-use ringway_mcp::{BodyFormat, EVENT_LEN_MAX, EventBoundary, MessageBuffer, split_events, value_at};
-use std::cell::Cell;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
-
-const REMEMBERED_MAX: usize = 64;
-
-thread_local! {
-    /// The hashes of valid lists, since a server repeats its list for every client.
-    ///
-    /// This only caches a pure function, so no result depends on who shares it. Each core has its own, and needs no lock.
-    static VALID: [Cell<u64>; REMEMBERED_MAX] = const { [const { Cell::new(0) }; REMEMBERED_MAX] };
-}
+use ringway_mcp::{
+    BodyFormat, EVENT_LEN_MAX, EventBoundary, MessageBuffer, ResultCache, ResultKey, split_events, value_at,
+};
 
 /// Collects a streamed response to `tools/list`, since only a complete message can be checked.
 pub(crate) struct ListAssembler {
@@ -61,17 +52,10 @@ pub(crate) fn check(chunk: &[u8], has_session: bool) -> Option<Failure> {
 }
 
 fn find_invalid_tool(message: &[u8], has_session: bool) -> Option<String> {
-    let hash = xxh3_64_with_seed(value_at(message, &["result"])?.as_bytes(), has_session.into());
-    VALID.with(|valid| {
-        let slot = &valid[hash as usize % REMEMBERED_MAX];
-        if slot.get() == hash {
-            return None;
-        }
-        let invalid = ringway_merge::find_invalid_tool(message, has_session);
-        if invalid.is_none() {
-            slot.set(hash);
-        }
-        invalid
+    static VERDICTS: ResultCache<(ResultKey, bool), Option<String>, 256> = ResultCache::new();
+    VERDICTS.get_or_derive(ResultKey::of(message).map(|key| (key, has_session)), || {
+        value_at(message, &["result"])?; // validates the message
+        ringway_merge::find_invalid_tool(message, has_session)
     })
 }
 

@@ -126,6 +126,6 @@ fn encode(entry: &Entry, copy_list: impl Fn(&ListItems) -> Option<Vec<ItemCopy>>
 }
 
 fn decode_items(items: Vec<ItemCopy>) -> ListItems {
-    let items = items.into_iter().map(|(key, json)| ListItem { key, json: json.map(Into::into) });
+    let items = items.into_iter().map(|(key, json)| ListItem::new(key, json.map(Into::into)));
     ListItems::new(items.collect(), true)
 }

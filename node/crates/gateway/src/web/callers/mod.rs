@@ -31,10 +31,10 @@ use ringway_cluster::timers::OPTIONAL_QUERY_TIMEOUT;
 use ringway_cluster::{Cluster, Services};
 use ringway_config::Route;
 use ringway_decisions::ring::Position;
-use ringway_mcp::ToolEffect;
+use ringway_mcp::ToolEffects;
 use ringway_runtime::{MutexExt, awake, out_of_line};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -333,9 +333,9 @@ impl BoundCallers {
         &self,
         request: &RoutedRequest,
         place: ReplicaPlace,
-    ) -> impl FnOnce(BTreeMap<String, ToolEffect>) + use<> {
+    ) -> impl FnOnce(ToolEffects) + use<> {
         let (table, endpoint) = (self.read_only.clone(), read_only::endpoint_key(request, place));
-        move |listed| read_only::record(&table, endpoint, listed)
+        move |listed| read_only::record(&table, endpoint, &listed)
     }
 
     /// Counts a call to a route with several replicas.

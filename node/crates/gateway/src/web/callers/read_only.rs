@@ -50,13 +50,13 @@ pub(super) fn contains(table: &Table<ReadOnlyTools>, endpoint: u64, tool: &str) 
 }
 
 /// Records one page of a list.
-pub(super) fn record(table: &Table<ReadOnlyTools>, endpoint: u64, listed: BTreeMap<String, ToolEffect>) {
+pub(super) fn record(table: &Table<ReadOnlyTools>, endpoint: u64, listed: &BTreeMap<String, ToolEffect>) {
     table.update(endpoint, |known| {
         let before = known.map(|known| known.tools.clone()).unwrap_or_default();
         let mut tools = (*before).clone();
         for (name, effect) in listed {
             let tool = xxh3_64(name.as_bytes());
-            if effect != ToolEffect::ReadOnly {
+            if *effect != ToolEffect::ReadOnly {
                 tools.remove(&tool);
             } else if tools.len() < TOOLS_MAX {
                 tools.insert(tool);
