@@ -6,6 +6,7 @@
 use bincode::config::standard;
 use bincode::{BorrowDecode, Encode};
 use proto::wire::ChunkHash;
+use ringway_runtime::Digest;
 use std::sync::Arc;
 
 #[derive(Clone, Debug, Default, Eq)]
@@ -44,11 +45,25 @@ pub enum FileKind {
 }
 
 /// A contiguous range of a file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Eq)]
 pub struct Extent {
     pub len: u64,
     /// The chunk with the data; `None` if the range is all zeros.
     pub chunk: Option<ChunkHash>,
+    /// Lets the next scan recognize the chunk cheaply. It is not stored, and no part of the content.
+    pub digest: Option<Digest>,
+}
+
+impl Extent {
+    pub fn new(len: u64, chunk: Option<ChunkHash>) -> Self {
+        Self { len, chunk, digest: None }
+    }
+}
+
+impl PartialEq for Extent {
+    fn eq(&self, other: &Self) -> bool {
+        (self.len, self.chunk) == (other.len, other.chunk)
+    }
 }
 
 /// The tags of [`FileKind`].
@@ -64,7 +79,7 @@ impl FileEntry {
             FileKind::Directory => write(bytes, DIRECTORY),
             FileKind::File(extents) => {
                 write(bytes, (FILE, extents.len()));
-                for Extent { len, chunk } in extents.iter() {
+                for Extent { len, chunk, .. } in extents.iter() {
                     write(bytes, (len, chunk));
                 }
             }
@@ -84,7 +99,7 @@ impl FileEntry {
             FILE => {
                 let mut extents = Vec::new();
                 for _ in 0..read::<u64>(bytes)? {
-                    extents.push(Extent { len: read(bytes)?, chunk: read(bytes)? });
+                    extents.push(Extent::new(read(bytes)?, read(bytes)?));
                 }
                 FileKind::File(extents.into())
             }

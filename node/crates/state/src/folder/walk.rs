@@ -322,6 +322,10 @@ impl<'a> FolderWalk<'a> {
         scanned: &mut ScannedEntry,
         former: Option<FormerEntry<'_>>,
     ) -> Result<FileKind> {
+        let former_extents = match former.map(|former| &former.entry.kind) {
+            Some(FileKind::File(extents)) => &extents[..],
+            Some(_) | None => &[],
+        };
         let former = former.filter(|former| {
             former.scanned.stamp == scanned.stamp && matches!(former.entry.kind, FileKind::File(_))
         });
@@ -348,7 +352,7 @@ impl<'a> FolderWalk<'a> {
             scanned.is_mapped = is_mapped == Some(true);
             scanned.is_racy = is_mapped.is_none() && !has_new_ctime;
         }
-        Ok(FileKind::File(content::read(&opened.file, stamp.len, sink)?.into()))
+        Ok(FileKind::File(content::read(&opened.file, stamp.len, former_extents, sink)?.into()))
     }
 
     /// Adds an entry to the result, followed by its descendants.

@@ -33,7 +33,7 @@ fn load(pack: &mut Pack, parts: impl IntoIterator<Item = impl AsRef<[u8]>>) -> O
 fn format_1_is_unchanged() {
     let pack = &mut new_pack();
     let data = pack.add(b"123456").expect("added");
-    let extents = [Extent { len: 5, chunk: None }, Extent { len: 6, chunk: Some(data) }];
+    let extents = [Extent::new(5, None), Extent::new(6, Some(data))];
     let files = [
         entry("d", FileKind::Directory),
         entry("f", FileKind::File(extents.into())),
