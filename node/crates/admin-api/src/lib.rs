@@ -17,6 +17,7 @@ use anyhow::Context;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 /// `GET /v1/members`.
 #[derive(Default, Serialize, Deserialize)]
@@ -93,6 +94,16 @@ pub struct ZoneSurvival {
     pub remedy: Option<String>,
 }
 
+/// `GET /v1/sessions`.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, bound(deserialize = "Row: Deserialize<'de> + Default"))]
+pub struct SessionList<Row = Session> {
+    pub sessions: Vec<Row>,
+    /// The value of `after` for the next page.
+    pub next: Option<String>,
+    pub unreachable: BTreeSet<String>,
+}
+
 /// A row of `GET /v1/sessions`.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -100,6 +111,9 @@ pub struct Session {
     pub id: String,
     #[serde(flatten)]
     pub attribution: Attribution,
+    /// The token's subject, if the caller's name is an alias.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub caller_subject: Option<String>,
     pub owner: String,
     pub epoch: u32,
     pub state: String,

@@ -20,16 +20,22 @@ pub(super) async fn add_names_to(admin: &Admin, rows: &mut [Value]) {
     let callers: Vec<_> = rows.iter().filter(|row| needs_lookup(row)).filter_map(caller_of).collect();
     let names = find_names(admin, &callers).await;
     for row in rows.iter_mut().filter(|row| needs_lookup(row)) {
-        match caller_of(row).and_then(|caller| names.get(&caller)) {
-            Some(CallerName { name, alias: Some(alias) }) => {
-                row["caller_name"] = json!(alias.text);
-                row["caller_subject"] = json!(name);
+        match caller_of(row).and_then(|caller| names.get(&caller)).map(name_and_subject) {
+            Some((alias, Some(subject))) => {
+                row["caller_name"] = json!(alias);
+                row["caller_subject"] = json!(subject);
             }
-            known if row["caller_name"].is_null() => {
-                row["caller_name"] = json!(known.map(|known| &known.name))
-            }
+            known if row["caller_name"].is_null() => row["caller_name"] = json!(known.map(|(name, _)| name)),
             _ => {}
         }
+    }
+}
+
+/// Returns the name to show, and the token's subject if that name is an alias.
+pub(super) fn name_and_subject(CallerName { name, alias }: &CallerName) -> (&str, Option<&str>) {
+    match alias {
+        Some(alias) => (&alias.text, Some(name)),
+        None => (name, None),
     }
 }
 

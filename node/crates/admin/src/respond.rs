@@ -5,7 +5,8 @@ use hyper::StatusCode;
 use hyper::header::{self, HeaderValue};
 use ringway_http::body::full;
 use ringway_http::response::Response;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 use std::path::Path;
 
 pub(super) fn denied_response(refused: AccessDenied, token_file: Option<&Path>) -> Response {
@@ -26,12 +27,14 @@ pub(super) fn denied_response(refused: AccessDenied, token_file: Option<&Path>) 
     }
 }
 
-pub(super) fn ok_response(value: &Value) -> Response {
+pub(super) fn ok_response(value: &impl Serialize) -> Response {
     json_response(StatusCode::OK, value)
 }
 
-pub(super) fn json_response(status: StatusCode, value: &Value) -> Response {
-    text_response(status, "application/json", format!("{value}\n"))
+pub(super) fn json_response(status: StatusCode, value: &impl Serialize) -> Response {
+    let mut json = serde_json::to_vec(value).expect("the keys of a response are strings");
+    json.push(b'\n');
+    text_response(status, "application/json", json)
 }
 
 pub(super) fn error_response(status: StatusCode, message: &str) -> Response {

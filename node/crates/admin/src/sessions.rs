@@ -10,14 +10,14 @@ use data_encoding::BASE64URL_NOPAD;
 use hyper::StatusCode;
 use proto::id::{NodeName, NodeRef, Nonce, Principal, short_id};
 use proto::wire::{EndOutcome, Phase, SessionReport};
-use ringway_admin_api::{Attribution, Filter, SavedState, Session};
+use ringway_admin_api::{Attribution, Filter, SavedState, Session, SessionList};
 use ringway_cluster::seconds_since_epoch;
 use ringway_decisions::ring::Position;
 use ringway_gateway::cluster_queries::groups::{SessionGroup, group_sessions};
 use ringway_gateway::cluster_queries::{PAGE_LEN_MAX, SessionPage};
 use ringway_http::response::Response;
 use ringway_state::{SHARED_CALLER, caller_state_id};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::BTreeSet;
 
 const LIMIT_DEFAULT: usize = 100;
@@ -75,15 +75,28 @@ pub fn list_query(query: &str) -> Result<ListQuery, QueryError> {
     Ok(list_query)
 }
 
-pub(super) async fn list_sessions(admin: &Admin, list_query: &ListQuery) -> Value {
-    let Some(from) = list_query.from else {
-        return json!({ "sessions": [], "next": null, "unreachable": [] });
-    };
+pub(super) async fn list_sessions(admin: &Admin, list_query: &ListQuery) -> SessionList {
+    let Some(from) = list_query.from else { return SessionList::default() };
     let Page { groups, next, unreachable } = collect_page(admin, list_query, from).await;
-    let mut rows = groups.into_iter().flatten().map(|row| json!(row)).collect();
-    callers::add_names(admin, &mut rows).await;
-    let next = next.map(|nonce| BASE64URL_NOPAD.encode(&nonce.0));
-    json!({ "sessions": rows, "next": next, "unreachable": unreachable })
+    let mut sessions = Vec::from_iter(groups.into_iter().flatten());
+    add_names(admin, &mut sessions).await;
+    SessionList {
+        sessions,
+        next: next.map(|nonce| BASE64URL_NOPAD.encode(&nonce.0)),
+        unreachable: unreachable.iter().map(ToString::to_string).collect(),
+    }
+}
+
+async fn add_names(admin: &Admin, sessions: &mut [Session]) {
+    let caller_of = |session: &Session| callers::parse_hash(session.attribution.caller.as_ref()?);
+    let names = callers::find_names(admin, &Vec::from_iter(sessions.iter().filter_map(caller_of))).await;
+    for session in sessions {
+        if let Some(known) = caller_of(session).and_then(|caller| names.get(&caller)) {
+            let (name, subject) = callers::name_and_subject(known);
+            session.attribution.caller_name = Some(name.to_owned());
+            session.caller_subject = subject.map(str::to_owned);
+        }
+    }
 }
 
 #[derive(Default)]

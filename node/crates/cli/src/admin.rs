@@ -15,6 +15,7 @@ use ringway_admin_api::{self as api, NodeList, Status};
 use ringway_config::{generated_token, is_own_ip, redacted};
 use ringway_http::body::{BodyStream, full};
 use ringway_http::client;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -54,11 +55,22 @@ impl AdminClient {
 
     /// Sends one request and returns the JSON of its response.
     pub(super) async fn fetch(&self, method: Method, path: &str, body: String) -> anyhow::Result<Value> {
+        self.fetch_as(method, path, body).await
+    }
+
+    /// Like [`Self::fetch`], without building a tree of a large response.
+    pub(super) async fn fetch_as<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: String,
+    ) -> anyhow::Result<T> {
         let (status, body) = self.request(method, path, body).await?;
-        let value = serde_json::from_slice::<Value>(&body)
-            .with_context(|| format!("{} is not the admin address of a Ringway node", self.redacted_url()))?;
-        self.check_status(status, &value)?;
-        Ok(value)
+        let is_no_node = || format!("{} is not the admin address of a Ringway node", self.redacted_url());
+        if !status.is_success() {
+            self.check_status(status, &serde_json::from_slice(&body).with_context(is_no_node)?)?;
+        }
+        serde_json::from_slice(&body).with_context(is_no_node)
     }
 
     pub(super) async fn node_list(&self) -> anyhow::Result<NodeList> {

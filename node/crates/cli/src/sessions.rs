@@ -3,46 +3,42 @@
 use super::admin::AdminClient;
 use super::args::SessionsArgs;
 use super::query::{check_complete, print_json};
-use super::runtime::CliError;
+use super::runtime::{CliError, build_runtime};
 use super::table::{self, duration_cell};
-use ringway_admin_api::{self as api, Attribution, Session};
+use hyper::Method;
+use ringway_admin_api::{Attribution, Session, SessionList};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
 
 /// The admin endpoint's maximum page size.
 const PAGE_MAX: u16 = 1_000;
 
 pub(super) fn run(args: &SessionsArgs) -> Result<(), CliError> {
-    let admin = AdminClient::new(&args.admin)?;
-    let mut sessions = Vec::new();
-    let mut unreachable = BTreeSet::new();
-    let mut next = args.after.clone();
-    loop {
-        let page = fetch_page(&admin, args, next.as_deref())?;
-        sessions.extend(page["sessions"].as_array().into_iter().flatten().cloned());
-        unreachable.extend(table::cells(&page["unreachable"]));
-        next = page["next"].as_str().map(str::to_owned);
-        if !args.all || next.is_none() {
-            break;
-        }
-    }
     if args.admin.json {
-        return print_json(&json!({ "sessions": sessions, "next": next, "unreachable": unreachable }));
+        // As values, so that the fields of a newer node are printed too.
+        return print_json(&json!(fetch_list::<Value>(args)?));
     }
-
-    let sessions: Vec<Session> = api::decode(sessions.into())?;
+    let SessionList { sessions, next, unreachable } = fetch_list(args)?;
     print_table(&sessions);
     let more = next.map(|next| format!(", and there are more: use --all, or --after {next}"));
     table::print_line(&(table::count(sessions.len(), "session") + &more.unwrap_or_default()));
     check_complete(&unreachable)
 }
 
-fn fetch_page(admin: &AdminClient, args: &SessionsArgs, after: Option<&str>) -> Result<Value, CliError> {
-    let path = list_path(args, after);
-    if args.admin.json {
-        return admin.get(&path);
+/// Fetches one page, or all with `--all`.
+fn fetch_list<Row: DeserializeOwned + Default>(args: &SessionsArgs) -> Result<SessionList<Row>, CliError> {
+    let (admin, runtime) = (AdminClient::new(&args.admin)?, build_runtime()?);
+    let mut list = SessionList { next: args.after.clone(), ..SessionList::default() };
+    loop {
+        let path = list_path(args, list.next.as_deref());
+        let page: SessionList<Row> = runtime.block_on(admin.fetch_as(Method::GET, &path, String::new()))?;
+        list.sessions.extend(page.sessions);
+        list.unreachable.extend(page.unreachable);
+        list.next = page.next;
+        if !args.all || list.next.is_none() {
+            return Ok(list);
+        }
     }
-    admin.get(&format!("{path}&group=1"))
 }
 
 fn list_path(args: &SessionsArgs, after: Option<&str>) -> String {
@@ -51,6 +47,9 @@ fn list_path(args: &SessionsArgs, after: Option<&str>) -> String {
     query.append_pair("scope", args.scope.as_str()).append_pair("limit", &limit.to_string());
     query.append_pair("full", if args.full { "1" } else { "0" });
     query.extend_pairs(args.filter.to_filter().pairs());
+    if !args.admin.json {
+        query.append_pair("group", "1");
+    }
     if let Some(after) = after {
         query.append_pair("after", after);
     }

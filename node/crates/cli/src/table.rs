@@ -4,22 +4,34 @@ use ringway_admin_api::Attribution;
 use ringway_text::escape_unprintable;
 use serde::Serialize;
 use serde_json::{Value, json};
+use std::borrow::Cow;
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
+use std::iter::repeat_n;
+
+/// The spaces between two columns.
+const GAP: usize = 2;
 
 /// Formats a value as a cell; `-` for null or `None`.
 pub(super) fn format_cell(value: &impl Serialize) -> String {
-    let value = json!(value);
-    match &value {
-        Value::Null => "-".to_owned(),
-        Value::String(text) => escape_unprintable(text).into_owned(),
-        Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => value.to_string(),
-    }
+    into_cell(json!(value))
 }
 
 /// Formats the items of a list or tuple; none for any other value.
 pub(super) fn cells(list: &impl Serialize) -> Vec<String> {
-    json!(list).as_array().into_iter().flatten().map(format_cell).collect()
+    let Value::Array(items) = json!(list) else { return Vec::new() };
+    items.into_iter().map(into_cell).collect()
+}
+
+fn into_cell(value: Value) -> String {
+    match value {
+        Value::Null => "-".to_owned(),
+        Value::String(text) => match escape_unprintable(&text) {
+            Cow::Borrowed(_) => text,
+            Cow::Owned(escaped) => escaped,
+        },
+        Value::Bool(_) | Value::Number(_) | Value::Array(_) | Value::Object(_) => value.to_string(),
+    }
 }
 
 pub(super) fn count<N: Display + PartialEq + From<u8>>(number: N, noun: &str) -> String {
@@ -84,11 +96,8 @@ pub(super) fn print_headed(headings: &[&str], rows: impl IntoIterator<Item = Vec
 
 /// Prints rows, the first of which holds the headings. State names are coloured.
 pub(super) fn print(rows: &[Vec<String>]) {
-    let colours = is_coloured();
-    for row in align_columns(rows, colours) {
-        if !print_line(&row) {
-            return;
-        }
+    if !rows.is_empty() {
+        print_line(&align_columns(rows, is_coloured()).join("\n"));
     }
 }
 
@@ -99,12 +108,17 @@ fn align_columns(rows: &[Vec<String>], colours: bool) -> Vec<String> {
     };
     let widths: Vec<_> = (0..columns).map(width).collect();
     let lines = rows.iter().map(|row| {
-        let last = row.len().saturating_sub(1);
-        let cells = row.iter().zip(&widths).enumerate().map(|(index, (cell, width))| {
-            let gap = if index == last { 0 } else { width - display_width(cell) };
-            format!("{}{:gap$}", if colours { colourize(cell) } else { cell.clone() }, "")
-        });
-        cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
+        let mut line = String::with_capacity(widths.iter().sum::<usize>() + GAP * columns);
+        for (cell, width) in row.iter().zip(&widths) {
+            if colours {
+                line.push_str(&colourize(cell));
+            } else {
+                line.push_str(cell);
+            }
+            line.extend(repeat_n(' ', width - display_width(cell) + GAP));
+        }
+        line.truncate(line.trim_end().len());
+        line
     });
     lines.collect()
 }

@@ -54,9 +54,10 @@ impl SessionDirectory {
         // One extra row shows whether there are more.
         let (digest, rows) = self.deps.table.list(from, usize::from(most) + 1);
         let mut sessions = Vec::new();
+        let mut greetings = Greetings::default();
         let mut len = 0;
         for row in &rows {
-            let report = self.describe(row);
+            let report = self.describe(row, &mut greetings);
             len += report.wire_len();
             if sessions.len() == usize::from(most) || (len > LISTED_LEN_MAX && !sessions.is_empty()) {
                 break;
@@ -107,12 +108,11 @@ impl SessionDirectory {
         EndOutcome::Ended
     }
 
-    fn describe(&self, row: &Row) -> SessionReport {
+    fn describe<'a>(&self, row: &'a Row, greetings: &mut Greetings<'a>) -> SessionReport {
         let Row { record, role, activity } = row;
-        let initialize = serde_json::from_slice::<Value>(&record.initialize).unwrap_or_default();
-        let requested_version = initialize["params"]["protocolVersion"].as_str();
+        let Greeting { client, requested } = greetings.of(record).clone();
         let activity = activity.clone().unwrap_or_default();
-        let protocol = activity.protocol.or_else(|| mcp::Revision::from_name(requested_version?));
+        let protocol = activity.protocol.or(requested);
         SessionReport {
             nonce: record.nonce,
             birth: record.birth.clone(),
@@ -121,7 +121,7 @@ impl SessionDirectory {
             is_idle: activity.is_idle || matches!(role, SessionRole::Kept { .. }),
             idle_s: activity.idle_s,
             streams: activity.streams,
-            client: client_label(&initialize["params"]["clientInfo"]),
+            client,
             protocol: protocol.map(|revision| Arc::from(revision.name())),
             server: ServerReport {
                 is_asleep: activity.is_asleep,
@@ -134,6 +134,28 @@ impl SessionDirectory {
                 .collect(),
             replica: activity.replica,
         }
+    }
+}
+
+/// What a client has said of itself in `initialize`.
+#[derive(Clone)]
+struct Greeting {
+    client: Option<Arc<str>>,
+    requested: Option<mcp::Revision>,
+}
+
+/// Parses each distinct `initialize` once. All users of one program send the same.
+#[derive(Default)]
+struct Greetings<'a>(foldhash::HashMap<&'a [u8], Greeting>);
+
+impl<'a> Greetings<'a> {
+    fn of(&mut self, record: &'a Record) -> &Greeting {
+        self.0.entry(&record.initialize).or_insert_with(|| {
+            let initialize = serde_json::from_slice::<Value>(&record.initialize).unwrap_or_default();
+            let params = &initialize["params"];
+            let requested = params["protocolVersion"].as_str().and_then(mcp::Revision::from_name);
+            Greeting { client: client_label(&params["clientInfo"]), requested }
+        })
     }
 }
 
