@@ -7,7 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster_tests::real::mcp::{self, POST_HEADERS, PROTOCOL, call, result};
 use cluster_tests::real::{
-    Cluster, Gate, Plan, Route, Session, Stream, http, server, system, upstream, wait_for, wait_until,
+    Cluster, Gate, Plan, Refusal, Route, Session, Stream, http, server, system, upstream, wait_for,
+    wait_until,
 };
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::Incoming;
@@ -174,11 +175,14 @@ async fn call_resumes_elsewhere_with_upstream_event_ids() {
 async fn resumed_call_fails_if_stdio_server_died() {
     let mut cluster = counting_children(3).await.cluster;
     let session = open_owned_by(&cluster, "a", "/mcp").await;
+    // The standbys know for certain of the server's use only once a call has its result.
+    session.count(&cluster.url("a"), 1).await.unwrap();
     let gate = Gate::closed().await;
     let (_stream, id) = start_resumable_call(&session, &cluster.url("a"), &gate).await;
     cluster.kill("a").await.unwrap();
     // Resume once before the session has a new server, and once after.
     assert_resumes_to_error(&session, &cluster.url("b"), &id).await;
+    session.expect_refusal(&cluster.url("b"), "count", Refusal::StateLost).await;
     assert_eq!(session.count(&cluster.url("b"), 2).await.unwrap(), 1);
     assert_resumes_to_error(&session, &cluster.url("c"), &id).await;
 }
