@@ -27,6 +27,8 @@ pub(super) struct PlainExchange {
     unsent: Bytes,
     /// Whether hyper has the final response, which no interim one may follow.
     is_answered: bool,
+    /// Whether hyper has begun to write the final response, whose body may contain any text.
+    is_writing_answer: bool,
     /// Runs from the client's half-close, and restarts with each write.
     half_close_timer: Option<Pin<Box<Sleep>>>,
 }
@@ -39,6 +41,7 @@ impl PlainExchange {
             link,
             unsent: Bytes::new(),
             is_answered: false,
+            is_writing_answer: false,
             half_close_timer: None,
         })
     }
@@ -53,9 +56,11 @@ impl PlainExchange {
         if let Some(timer) = &mut self.half_close_timer {
             timer.as_mut().reset(Instant::now() + HALF_CLOSE_TIMEOUT);
         }
-        let is_premature = !self.is_answered
+        let is_premature = !self.is_writing_answer
             && data.starts_with(OWN_CONTINUE)
             && self.link.has_passed_expect.load(Ordering::Relaxed);
+        // After a quick answer, hyper's interim response and the final one begin the same write.
+        self.is_writing_answer = self.is_answered;
         is_premature.then_some(OWN_CONTINUE.len())
     }
 
